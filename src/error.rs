@@ -236,7 +236,7 @@ pub enum Error {
     /// return this error may block.
     #[error(
         "this process was forked while a node was running, so no node can run in it; fork before \
-         the first node starts or after the last one has stopped, or attach to an agent"
+         the first node starts or after the last one has stopped"
     )]
     Forked,
     /// The node has left and stopped, but too few peers acknowledged the leave within the given

@@ -10,7 +10,12 @@
  *     gv_set(node, "service/web", "10.0.0.7:80", 0);
  *
  * Errors: On failure, a function returns NULL if its result is a pointer, or -1 if it is a number.
- * Call gv_error() for the reason. Warnings go to standard error; see gv_take_log.
+ * Call gv_error() for the reason. Warnings go to standard error; see gv_take_log. A function with
+ * nothing else to report returns 0 on success. gv_is_ready and gv_wait_* answer a question, with 1
+ * for yes and 0 for no.
+ *
+ * Structs: Later versions may add fields at the end of any struct, so a list is a NULL-terminated
+ * array of pointers. A single gv_free frees a result and everything that it points to.
  *
  * Memory: Arguments are copied. Free every result with gv_free, unless it is const or a handle.
  * Free handles with gv_close, gv_unwatch, gv_unsubscribe, gv_unsubscribe_topic, gv_withdraw,
@@ -102,7 +107,7 @@ typedef struct gv_member {
  * passing NULL instead of a filter.
  *
  *     gv_filter web_servers = {.with_text = (const char *[]){"role", "web", NULL}};
- *     gv_member *members = gv_members(node, &web_servers);
+ *     gv_member **members = gv_members(node, &web_servers);
  */
 typedef struct gv_filter {
     const char *const *states;      /* any of "joining", "alive", "failed" and "left" */
@@ -111,6 +116,7 @@ typedef struct gv_filter {
     const char *const *with_values; /* alternating keys and JSON values */
     const char *const *with_text;   /* alternating keys and values; "80" matches 80 and "80" */
     int without_self;               /* 1 to leave out this node */
+    const void *reserved[8];        /* for later conditions; must be NULL */
 } gv_filter;
 
 typedef enum gv_event_kind {
@@ -164,7 +170,7 @@ const char *gv_error_code(void);
 /* Returns the details that a handler attached to the last error, as JSON, or NULL. */
 const char *gv_error_details(void);
 
-/* Returns 1 if the last error came from a call whose action didn't run, so you can retry it. */
+/* Returns 1 if the last error came from a call or shared write that had no effect. */
 int gv_error_not_run(void);
 
 void gv_free(void *result);
@@ -197,9 +203,9 @@ const char *gv_name(const gv_node *node);
 int gv_wait_joined(gv_node *node, int timeout);
 
 /*
- * Joins a cluster through `seeds`, a NULL-terminated array of at least one HOST or HOST:PORT. The
- * return value is the same as for gv_wait_joined. If the node already has peers, the two clusters
- * merge. The seeds are contacted only until the timeout, but a late answer still takes effect.
+ * Joins a cluster through `seeds`, a NULL-terminated array of at least one HOST or HOST:PORT, or
+ * fails with "not_joined" after the timeout. If the node already has peers, the two clusters merge.
+ * The seeds are contacted only until the timeout, but a late answer still takes effect.
  */
 int gv_join(gv_node *node, const char *const *seeds, int timeout);
 
@@ -287,7 +293,7 @@ int gv_set_json(gv_node *node, const char *key, const char *json, uint64_t ttl);
  */
 int gv_update(gv_node *node, const char *const *changes);
 
-/* Deletes one of this node's keys. Returns 1, or 0 if there was no such key. */
+/* Deletes one of this node's keys, which doesn't have to exist. */
 int gv_delete(gv_node *node, const char *key);
 
 /*
@@ -300,31 +306,24 @@ char *gv_get(gv_node *node, const char *member, const char *key);
 /* Like gv_get, but returns the whole entry. */
 gv_entry *gv_get_entry(gv_node *node, const char *member, const char *key);
 
-/*
- * Lists every live member's entries under `prefix`. The list ends with an entry whose `peer` is
- * NULL, and a single gv_free frees all of it.
- */
-gv_entry *gv_find(gv_node *node, const char *prefix);
+/* Lists every live member's entries under `prefix`. */
+gv_entry **gv_find(gv_node *node, const char *prefix);
 
 /* Like gv_find, but for exactly this key, so it lists at most one entry per member. */
-gv_entry *gv_find_key(gv_node *node, const char *key);
+gv_entry **gv_find_key(gv_node *node, const char *key);
 
-/*
- * Lists the members that `filter` selects, this node first. The list ends with a member whose
- * `peer` is NULL.
- */
-gv_member *gv_members(gv_node *node, const gv_filter *filter);
+/* Lists the members that `filter` selects, this node first. */
+gv_member **gv_members(gv_node *node, const gv_filter *filter);
 
 /*
  * Picks up to `count` live members for `key`, which can be any string, by rendezvous hashing, and
  * lists the owner first. Only members that `filter` selects are candidates. Members with the same
- * view of the cluster get the same result, unless the filter sets `without_self`. The list ends
- * with a member whose `peer` is NULL.
+ * view of the cluster get the same result, unless the filter sets `without_self`.
  */
-gv_member *gv_owners(gv_node *node, const char *key, int count, const gv_filter *filter);
+gv_member **gv_owners(gv_node *node, const char *key, int count, const gv_filter *filter);
 
 /* Like gv_owners, but picks a member from every zone before reusing one. Use it for replicas. */
-gv_member *gv_spread_owners(gv_node *node, const char *key, int count, const gv_filter *filter);
+gv_member **gv_spread_owners(gv_node *node, const char *key, int count, const gv_filter *filter);
 
 /*
  * Returns the round-trip time to a member, given by its name or address, in milliseconds. Sends a
@@ -339,7 +338,7 @@ typedef enum gv_change_kind { GV_ADDED = 0, GV_UPDATED = 1, GV_REMOVED = 2 } gv_
 
 typedef struct gv_change {
     gv_change_kind kind;
-    gv_entry entry; /* for GV_REMOVED, as it was last reported */
+    const gv_entry *entry; /* for GV_REMOVED, as it was last reported */
 } gv_change;
 
 /*
@@ -364,12 +363,13 @@ void gv_unwatch(gv_changes *changes);
  * wins. This is not consensus, and shared keys are lost if all members stop and none has a
  * `data_dir`; see docs/guide/SHARING.md.
  *
- * Within `timeout`, it waits like gv_wait_joined, writes, and waits until another member has
- * a copy and, with a `data_dir`, until the value is on disk. It returns
- *    1 if the value would survive a crash of this node, or if the node has no peers;
- *    0 if the value is written, but "not_replicated" or "not_saved" yet, which is normal with a
- *      timeout of 0, or if that wait was "interrupted";
- *   -1 if nothing was written, for example with the code "not_joined".
+ * Within `timeout`, it waits like gv_wait_joined, writes, and waits until another member has a copy
+ * and, with a `data_dir`, until the value is on disk. Success then means that the value would
+ * survive a crash of this node, or that the node has no peers. With a timeout of 0, it only writes.
+ *
+ * After a failure, gv_error_not_run returns 1 if nothing was written, as with "not_joined".
+ * Otherwise the write stands, but is "not_replicated" or "not_saved" yet, or its wait was cut
+ * short.
  *
  * A node that has reached nobody 10 seconds after its start answers reads and watches from its
  * `data_dir`. Its writes then fail immediately until it has joined.
@@ -388,8 +388,8 @@ char *gv_shared_get(gv_node *node, const char *key);
 /* Like gv_shared_get, but returns the whole entry. */
 gv_entry *gv_shared_get_entry(gv_node *node, const char *key);
 
-/* Lists the shared keys that start with `prefix`. The list is terminated as in gv_find. */
-gv_entry *gv_shared_list(gv_node *node, const char *prefix);
+/* Lists the shared keys that start with `prefix`. */
+gv_entry **gv_shared_list(gv_node *node, const char *prefix);
 
 /*
  * Reports the entries that gv_shared_list returns now, and then every change to them. Use the
@@ -411,9 +411,9 @@ typedef struct gv_message {
 
 /*
  * Sends a string to every subscriber of a topic, including subscribers on this node. The topic name
- * must be 1 to 128 bytes long. This waits up to `timeout` for the node to join, and while too many
- * of its messages are still spreading, and then fails with "not_joined" or "overloaded". It doesn't
- * wait for subscribers.
+ * must be 1 to 128 bytes long, without "*". This waits up to `timeout` for the node to join, and
+ * while too many of its messages are still spreading, and then fails with "not_joined" or
+ * "overloaded". It doesn't wait for subscribers.
  */
 int gv_publish(gv_node *node, const char *topic, const char *value, int timeout);
 

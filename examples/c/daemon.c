@@ -36,7 +36,7 @@ int main(int argc, char **argv) {
         poll(ready, 2, 1000); /* a signal may arrive just before this call */
         gv_change *change;
         while ((change = gv_next_change(changes, 0))) {
-            const gv_entry *entry = &change->entry;
+            const gv_entry *entry = change->entry;
             if (change->kind == GV_REMOVED)
                 printf("%s no longer has %s\n", entry->peer, entry->key);
             else

@@ -26,11 +26,16 @@ public class Daemon {
 
     static final int GV_REMOVED = 2;
 
-    /** A gv_change, up to the last field that we need from its gv_entry, on a 64-bit system. */
-    @Structure.FieldOrder({"kind", "peer", "key", "value"})
+    /** A gv_entry, up to the last field that we need. */
+    @Structure.FieldOrder({"peer", "key", "value"})
+    public static class Entry extends Structure implements Structure.ByReference {
+        public String peer, key, value;
+    }
+
+    @Structure.FieldOrder({"kind", "entry"})
     public static class Change extends Structure {
         public int kind;
-        public String peer, key, value;
+        public Entry entry;
     }
 
     public static void main(String[] args) {
@@ -53,10 +58,11 @@ public class Daemon {
                 if (lib.gv_error_code().equals("interrupted")) continue;
                 return;
             }
+            Entry entry = change.entry;
             if (change.kind == GV_REMOVED) {
-                System.out.println(change.peer + " no longer has " + change.key);
+                System.out.println(entry.peer + " no longer has " + entry.key);
             } else {
-                System.out.println(change.peer + " has " + change.key + " at " + change.value);
+                System.out.println(entry.peer + " has " + entry.key + " at " + entry.value);
             }
             lib.gv_free(change.getPointer());
         }

@@ -42,6 +42,10 @@ impl Problem {
         Problem::new("interrupted", "a signal handler ran; call the function again to keep waiting")
     }
 
+    pub(crate) fn with_not_run(self, not_run: bool) -> Problem {
+        Problem { not_run, ..self }
+    }
+
     pub(crate) fn is(&self, code: &str) -> bool {
         self.code.as_bytes() == code.as_bytes()
     }

@@ -1,6 +1,6 @@
 //! The filter that selects members.
 
-use std::ffi::{c_char, c_int};
+use std::ffi::{c_char, c_int, c_void};
 
 use grapevine::MemberState;
 use grapevine_embed::{Filter, value_from_json};
@@ -19,6 +19,7 @@ pub struct gv_filter {
     with_values: *const *const c_char,
     with_text: *const *const c_char,
     without_self: c_int,
+    reserved: [*const c_void; 8],
 }
 
 /// # Safety
@@ -27,6 +28,11 @@ pub(crate) unsafe fn read_filter(given: *const gv_filter) -> Result<Filter, Prob
     let mut filter = Filter::default();
     // SAFETY: see above, for all blocks in this function.
     let Some(given) = (unsafe { given.as_ref() }) else { return Ok(filter) };
+    if given.reserved.iter().any(|field| !field.is_null()) {
+        let text = "the filter's `reserved` fields aren't NULL; initialize it with {0}, or upgrade \
+                    the library if you use a newer condition";
+        return Err(Problem::new("config", text));
+    }
     for name in unsafe { texts("states", given.states) }? {
         filter.states.push(state_named(&name)?);
     }

@@ -118,7 +118,8 @@ pub unsafe extern "C" fn gv_delete(node: *mut gv_node, key: *const c_char) -> c_
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let (node, key) = unsafe { (borrow(node)?, text("key", key)?) };
-        Ok(c_int::from(node.node().delete(&key)?.is_some()))
+        node.node().delete(&key)?;
+        Ok(0)
     })
 }
 
@@ -158,7 +159,7 @@ unsafe fn entry(
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_find(node: *mut gv_node, prefix: *const c_char) -> *mut gv_entry {
+pub unsafe extern "C" fn gv_find(node: *mut gv_node, prefix: *const c_char) -> *mut *mut gv_entry {
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let (node, prefix) = unsafe { (borrow(node)?, text("prefix", prefix)?) };
@@ -167,7 +168,7 @@ pub unsafe extern "C" fn gv_find(node: *mut gv_node, prefix: *const c_char) -> *
 }
 
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_find_key(node: *mut gv_node, key: *const c_char) -> *mut gv_entry {
+pub unsafe extern "C" fn gv_find_key(node: *mut gv_node, key: *const c_char) -> *mut *mut gv_entry {
     run(|| {
         let node = borrow(node)?;
         // SAFETY: the caller follows the contract in grapevine.h.
@@ -193,7 +194,6 @@ pub(crate) fn entry_of(entry: &Entry, texts: &mut Texts) -> gv_entry {
 
 pub(crate) fn shared_entry_of(entry: &SharedEntry, texts: &mut Texts) -> gv_entry {
     let [value, json] = texts.put_value(&entry.value);
-    // Not NULL, because that marks the end of a list.
     let nobody = texts.put("");
     gv_entry {
         peer: nobody,
@@ -216,7 +216,7 @@ fn ttl_of(ttl: Option<Duration>) -> i64 {
 pub unsafe extern "C" fn gv_members(
     node: *mut gv_node,
     filter: *const gv_filter,
-) -> *mut gv_member {
+) -> *mut *mut gv_member {
     run(|| {
         let node = borrow(node)?;
         // SAFETY: the caller follows the contract in grapevine.h.
@@ -231,7 +231,7 @@ pub unsafe extern "C" fn gv_owners(
     key: *const c_char,
     count: c_int,
     filter: *const gv_filter,
-) -> *mut gv_member {
+) -> *mut *mut gv_member {
     // SAFETY: the caller follows the contract in grapevine.h.
     unsafe { owners(node, key, count, filter, Node::owners) }
 }
@@ -242,7 +242,7 @@ pub unsafe extern "C" fn gv_spread_owners(
     key: *const c_char,
     count: c_int,
     filter: *const gv_filter,
-) -> *mut gv_member {
+) -> *mut *mut gv_member {
     // SAFETY: the caller follows the contract in grapevine.h.
     unsafe { owners(node, key, count, filter, Node::spread_owners) }
 }
@@ -253,7 +253,7 @@ unsafe fn owners(
     count: c_int,
     filter: *const gv_filter,
     select: fn(&Node, String, usize, &MemberFilter) -> Vec<PeerAddr>,
-) -> *mut gv_member {
+) -> *mut *mut gv_member {
     run(|| {
         let node = borrow(node)?;
         // SAFETY: the caller follows the contract in grapevine.h.

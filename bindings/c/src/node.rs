@@ -108,7 +108,7 @@ pub unsafe extern "C-unwind" fn gv_join(
     seeds: *const *const c_char,
     timeout: c_int,
 ) -> c_int {
-    wait_for_job("not_joined", || {
+    let has_joined = wait_for_job("not_joined", || {
         let node = borrow(node)?;
         // SAFETY: the caller follows the contract in grapevine.h.
         let seeds = unsafe { texts("seeds", seeds) }?;
@@ -121,7 +121,8 @@ pub unsafe extern "C-unwind" fn gv_join(
             node.node().join(&seeds, step)?;
             Ok(node.service.wait_joined(Duration::ZERO)?)
         })
-    })
+    });
+    if has_joined == 1 { 0 } else { -1 }
 }
 
 fn leave(node: &Started, timeout: c_int) -> Result<(), Error> {

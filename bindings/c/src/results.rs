@@ -1,7 +1,6 @@
 //! Results. A list and its strings share one allocation, so a single call frees them.
 
 use std::ffi::{c_char, c_void};
-use std::mem::size_of;
 
 use grapevine::Value;
 
@@ -39,34 +38,63 @@ impl Texts {
     }
 }
 
-/// Returns a list that ends with a zeroed item. `convert` has to put the same strings each time.
+/// Returns a NULL-terminated array of pointers, so that callers don't depend on the size of `T`.
 pub(crate) fn list<I, T: Copy>(
     items: &[I],
     convert: impl Fn(&I, &mut Texts) -> T,
-) -> Result<*mut T, Problem> {
+) -> Result<*mut *mut T, Problem> {
+    let (pointers, first) = allocate::<*mut T, I, T>(items.len() + 1, items, convert)?;
+    for n in 0..items.len() {
+        // SAFETY: the block has this many pointers and items.
+        unsafe { pointers.add(n).write(first.add(n)) };
+    }
+    Ok(pointers)
+}
+
+/// Returns a struct that points to a single item.
+pub(crate) fn wrapped<H: Copy, I, T: Copy>(
+    item: &I,
+    convert: impl Fn(&I, &mut Texts) -> T,
+    wrap: impl FnOnce(*const T) -> H,
+) -> Result<*mut H, Problem> {
+    let (head, item) = allocate::<H, I, T>(1, std::slice::from_ref(item), convert)?;
+    // SAFETY: the block starts with room for one `H`.
+    unsafe { head.write(wrap(item)) };
+    Ok(head)
+}
+
+/// Allocates a block with `heads` zeroed values of `H`, the items and their strings. Returns the
+/// block and its first item. `convert` has to put the same strings each time.
+fn allocate<H, I, T: Copy>(
+    heads: usize,
+    items: &[I],
+    convert: impl Fn(&I, &mut Texts) -> T,
+) -> Result<(*mut H, *mut T), Problem> {
     let mut texts = Texts { next: std::ptr::null_mut(), bytes: 0 };
     for item in items {
         convert(item, &mut texts);
     }
-    let texts_start = (items.len() + 1) * size_of::<T>();
+    let items_start = (heads * size_of::<H>()).next_multiple_of(align_of::<T>());
+    let texts_start = items_start + items.len() * size_of::<T>();
     // SAFETY: `calloc` returns NULL, or a block of this size that is aligned for every C type and
     // filled with zeros. The items fit in front of the strings.
     unsafe {
-        let block = libc::calloc(1, texts_start + texts.bytes).cast::<T>();
+        let block = libc::calloc(1, texts_start + texts.bytes).cast::<u8>();
         if block.is_null() {
             return Err(Problem::new("memory", "there is not enough memory for the result"));
         }
-        let mut texts = Texts { next: block.cast::<u8>().add(texts_start), bytes: 0 };
+        let first = block.add(items_start).cast::<T>();
+        let mut texts = Texts { next: block.add(texts_start), bytes: 0 };
         for (n, item) in items.iter().enumerate() {
-            block.add(n).write(convert(item, &mut texts));
+            first.add(n).write(convert(item, &mut texts));
         }
-        Ok(block)
+        Ok((block.cast(), first))
     }
 }
 
 /// Returns a NUL-terminated string.
 pub(crate) fn string(text: &str) -> Result<*mut c_char, Problem> {
-    list(&nul::encode(text), |byte, _| *byte).map(<*mut u8>::cast)
+    one(&text, |text, texts| _ = texts.put(text)).map(<*mut ()>::cast)
 }
 
 /// Returns a string without quotes, or any other value as JSON.
@@ -79,7 +107,7 @@ pub(crate) fn one<I, T: Copy>(
     item: &I,
     convert: impl Fn(&I, &mut Texts) -> T,
 ) -> Result<*mut T, Problem> {
-    list(std::slice::from_ref(item), convert)
+    allocate::<(), I, T>(0, std::slice::from_ref(item), convert).map(|(_, item)| item)
 }
 
 #[unsafe(no_mangle)]

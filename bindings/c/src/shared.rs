@@ -3,11 +3,11 @@
 use std::ffi::{c_char, c_int};
 use std::time::{Duration, Instant};
 
-use grapevine::{Error, SharedEntry, SharedKeys, SharedWrite, Value};
+use grapevine::{SharedEntry, SharedKeys, SharedWrite, Value};
 use grapevine_embed::value_from_json;
 
 use crate::blocking::block;
-use crate::boundary::{Problem, duration, keep, run, text};
+use crate::boundary::{Problem, duration, run, text};
 use crate::handles::{borrow, give};
 use crate::maps::{gv_entry, set_options, shared_entry_of};
 use crate::node::{JOIN_TIMEOUT, gv_node};
@@ -22,12 +22,12 @@ pub unsafe extern "C" fn gv_shared_set(
     ttl: u64,
     timeout: c_int,
 ) -> c_int {
-    run(|| {
+    write(node, timeout, |shared| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let key = unsafe { text("key", key) }?;
         // SAFETY: the caller follows the contract in grapevine.h.
         let value = Value::encode(&unsafe { text("value", value) }?)?;
-        write(node, timeout, |shared| shared.set_with(&key, value, set_options(ttl)))
+        Ok(shared.set_with(&key, value, set_options(ttl))?)
     })
 }
 
@@ -39,12 +39,12 @@ pub unsafe extern "C" fn gv_shared_set_json(
     ttl: u64,
     timeout: c_int,
 ) -> c_int {
-    run(|| {
+    write(node, timeout, |shared| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let key = unsafe { text("key", key) }?;
         // SAFETY: the caller follows the contract in grapevine.h.
         let value = value_from_json(&unsafe { text("json", json) }?)?;
-        write(node, timeout, |shared| shared.set_with(&key, value, set_options(ttl)))
+        Ok(shared.set_with(&key, value, set_options(ttl))?)
     })
 }
 
@@ -54,10 +54,10 @@ pub unsafe extern "C" fn gv_shared_delete(
     key: *const c_char,
     timeout: c_int,
 ) -> c_int {
-    run(|| {
+    write(node, timeout, |shared| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let key = unsafe { text("key", key) }?;
-        write(node, timeout, |shared| shared.delete(&key))
+        Ok(shared.delete(&key)?)
     })
 }
 
@@ -80,7 +80,7 @@ pub unsafe extern "C" fn gv_shared_get_entry(
 pub unsafe extern "C" fn gv_shared_list(
     node: *mut gv_node,
     prefix: *const c_char,
-) -> *mut gv_entry {
+) -> *mut *mut gv_entry {
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let prefix = unsafe { text("prefix", prefix) }?;
@@ -121,17 +121,17 @@ fn entry(node: *mut gv_node, key: &str) -> Result<SharedEntry, Problem> {
 fn write(
     node: *mut gv_node,
     timeout: c_int,
-    change: impl FnOnce(&SharedKeys) -> Result<SharedWrite, Error>,
-) -> Result<c_int, Problem> {
-    let begun = Instant::now();
-    let write = change(&readable_keys(node, duration(timeout))?)?;
-    let left = duration(timeout).saturating_sub(begun.elapsed());
-    match block(left, move |step| write.wait_replicated(step)) {
-        Ok(()) => Ok(1),
-        // The write stands, so this must not look like a failure to write.
-        Err(error) => {
-            keep(error);
-            Ok(0)
+    change: impl FnOnce(&SharedKeys) -> Result<SharedWrite, Problem>,
+) -> c_int {
+    run(|| {
+        let begun = Instant::now();
+        let written = readable_keys(node, duration(timeout)).and_then(|shared| change(&shared));
+        let write = written.map_err(|problem| problem.with_not_run(true))?;
+        if timeout != 0 {
+            let left = duration(timeout).saturating_sub(begun.elapsed());
+            let replicated = block(left, move |step| write.wait_replicated(step));
+            replicated.map_err(|problem| problem.with_not_run(false))?;
         }
-    }
+        Ok(0)
+    })
 }

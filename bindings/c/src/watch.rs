@@ -9,7 +9,7 @@ use crate::boundary::{Problem, poll, received, run, text, wait};
 use crate::handles::{Handle, borrow, free, give};
 use crate::maps::{entry_of, gv_entry, shared_entry_of};
 use crate::node::gv_node;
-use crate::results::{Texts, one};
+use crate::results::{Texts, wrapped};
 use crate::system::{descriptor, gv_fd};
 
 pub enum Changes {
@@ -31,7 +31,7 @@ pub enum gv_change_kind {
 #[derive(Clone, Copy)]
 pub struct gv_change {
     kind: gv_change_kind,
-    entry: gv_entry,
+    entry: *const gv_entry,
 }
 
 #[unsafe(no_mangle)]
@@ -81,5 +81,5 @@ fn change_of<E>(
         Change::Updated(entry) => (gv_change_kind::GV_UPDATED, entry),
         Change::Removed(entry) => (gv_change_kind::GV_REMOVED, entry),
     };
-    one(&entry, |entry, texts| gv_change { kind, entry: convert(entry, texts) })
+    wrapped(&entry, convert, |entry| gv_change { kind, entry })
 }

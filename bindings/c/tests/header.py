@@ -23,6 +23,8 @@ TYPES = {
 
 
 def c_type(rust):
+    if array := re.fullmatch(r"\[(.*); (\d+)\]", rust):
+        return f"__typeof__({c_type(array[1])}[{array[2]}])"
     pointer = re.fullmatch(r"\*(const|mut) (.*)", rust)
     if pointer:
         return c_type(pointer[2]) + (" const *" if pointer[1] == "const" else " *")
@@ -47,7 +49,7 @@ for name, body in re.findall(r"pub struct (gv_\w+) {(.*?)}", RUST, re.S):
     lines.append(must(f"sizeof({name}) == sizeof(struct rust_{name})"))
     for field, kind in fields(body):
         lines.append(must(f"offsetof({name}, {field}) == offsetof(struct rust_{name}, {field})"))
-        lines.append(must(f"_Generic((({name} *)0)->{field}, {kind}: 1, default: 0)"))
+        lines.append(must(f"_Generic(&(({name} *)0)->{field}, {kind} *: 1, default: 0)"))
 for name, value in re.findall(r"(GV_\w+) = (-?\d+),", RUST):
     lines.append(must(f"{name} == {value}"))
     names.add(name)

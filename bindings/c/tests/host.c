@@ -144,7 +144,7 @@ static void closing_leaves_the_cluster(void) {
 }
 
 static void *reads(void *unused) {
-    for (gv_entry *found; (found = gv_find(node, ""));)
+    for (gv_entry **found; (found = gv_find(node, ""));)
         gv_free(found);
     CHECK(fails_with("closed"));
     for (gv_event *event; (event = gv_next_event(events, -1));)
@@ -201,7 +201,7 @@ static void crashes_and_leaves_a_child_behind(void) {
     int started[2];
     char byte;
     node = START("data_dir", ".");
-    CHECK(gv_shared_set(node, "a", "b", 0, LONG) == 1 && pipe(started) == 0);
+    CHECK(gv_shared_set(node, "a", "b", 0, LONG) == 0 && pipe(started) == 0);
     if (fork() == 0) {
         CHECK(close(started[1]) == 0 && close(orphan_pipe[1]) == 0);
         _exit(read(orphan_pipe[0], &byte, 1));
@@ -218,14 +218,14 @@ static void child_does_not_keep_the_data_directory_locked(void) {
     CHECK(node && !START("data_dir", ".") && fails_with("data_dir"));
     CHECK(unlink("lock") == 0 && unlink("peers") == 0 && unlink("shared-keys") == 0);
     CHECK(rmdir(folder) == 0);
-    CHECK(gv_shared_set(node, "a", "c", 0, LONG) == 0 && fails_with("not_saved"));
+    CHECK(gv_shared_set(node, "a", "c", 0, LONG) == -1 && fails_with("not_saved"));
 }
 
 static void saved_keys_are_readable_offline(void) {
     char folder[] = "/tmp/grapevine-XXXXXX";
     CHECK(mkdtemp(folder) && chdir(folder) == 0);
     node = START("data_dir", ".");
-    CHECK(gv_shared_set(node, "a", "b", 0, LONG) == 1);
+    CHECK(gv_shared_set(node, "a", "b", 0, LONG) == 0);
     gv_close(node);
     node = START("data_dir", ".", "seed", "127.0.0.1:1");
     CHECK(gv_shared_get(node, "a") && !gv_shared_get(node, "other") && fails_with("not_found"));

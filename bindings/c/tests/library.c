@@ -35,7 +35,7 @@ static void invalid_arguments_are_explained(void) {
     CHECK(gv_set_json(node, "a", "{", 0) == -1 && fails_with("encode"));
     CHECK(!gv_get(node, "somewhere", "a") && fails_with("not_found"));
     const char *nobody[] = {"127.0.0.1:1", NULL};
-    CHECK(gv_join(node, nobody, 50) == 0 && fails_with("not_joined") && strstr(gv_error(), "does not answer"));
+    CHECK(gv_join(node, nobody, 50) == -1 && fails_with("not_joined") && strstr(gv_error(), "does not answer"));
     CHECK(gv_join(node, NULL, 50) == -1 && strstr(gv_error(), "gv_wait_joined"));
     CHECK(gv_join(node, nobody + 1, 50) == -1 && fails_with("config"));
     CHECK(!gv_get(node, NULL, "a") && fails_with("not_found"));
@@ -87,7 +87,7 @@ static void keys_and_members_reach_the_other_node(gv_node *first, gv_node *secon
         CHECK((kind == GV_REMOVED ? gv_delete(first, "view") : gv_set(first, "view", value, 0)) >= 0);
         CHECK(poll(&ready, 1, LONG) == 1);
         gv_change *change = gv_next_change(changes, LONG);
-        CHECK(change && (int)change->kind == kind && strcmp(change->entry.value, value) == 0);
+        CHECK(change && (int)change->kind == kind && strcmp(change->entry->value, value) == 0);
         gv_free(change);
     }
     gv_unwatch(changes);
@@ -95,23 +95,23 @@ static void keys_and_members_reach_the_other_node(gv_node *first, gv_node *secon
     gv_entry *entry = gv_get_entry(second, gv_addr(first), "service/load");
     CHECK(entry && strcmp(entry->json, "{\"now\":0.5}") == 0 && entry->ttl > 0 && entry->ttl <= 60000);
     gv_free(entry);
-    gv_entry *found = gv_find(second, "service/w");
-    CHECK(found && found[0].peer && !found[1].peer && found[0].ttl == -1);
-    CHECK(strcmp(found[0].value, "10.0.0.7:80") == 0 && strcmp(found[0].json, "\"10.0.0.7:80\"") == 0);
+    gv_entry **found = gv_find(second, "service/w");
+    CHECK(found && found[0] && !found[1] && found[0]->ttl == -1);
+    CHECK(strcmp(found[0]->value, "10.0.0.7:80") == 0 && strcmp(found[0]->json, "\"10.0.0.7:80\"") == 0);
     gv_free(found);
     found = gv_find_key(second, "service/w");
-    CHECK(found && !found[0].peer);
+    CHECK(found && !found[0]);
     gv_free(found);
     found = gv_find_key(second, "service/web");
-    CHECK(found && found[0].peer && !found[1].peer);
+    CHECK(found && found[0] && !found[1]);
     gv_free(found);
 
-    gv_member *members = gv_members(second, NULL);
-    CHECK(members && members[0].is_self && members[1].peer && !members[2].peer);
-    CHECK(strcmp(members[1].peer, gv_addr(first)) == 0 && members[1].state == GV_ALIVE && members[1].generation > 0);
+    gv_member **members = gv_members(second, NULL);
+    CHECK(members && members[0]->is_self && members[1] && !members[2]);
+    CHECK(strcmp(members[1]->peer, gv_addr(first)) == 0 && members[1]->state == GV_ALIVE && members[1]->generation > 0);
     gv_free(members);
 
-    CHECK(gv_delete(first, "service/web") == 1 && gv_delete(first, "service/web") == 0);
+    CHECK(gv_delete(first, "service/web") == 0 && gv_delete(first, "service/web") == 0);
     wait_for(events, GV_DELETE, "service/web");
     gv_unsubscribe(events);
 }
@@ -120,7 +120,7 @@ static void expect_change(gv_changes *changes, gv_change_kind kind, const char *
     struct pollfd ready = {gv_changes_fd(changes), POLLIN, 0};
     CHECK(poll(&ready, 1, LONG) == 1);
     gv_change *change = gv_next_change(changes, LONG);
-    CHECK(change && change->kind == kind && strcmp(change->entry.value, value) == 0);
+    CHECK(change && change->kind == kind && strcmp(change->entry->value, value) == 0);
     gv_free(change);
 }
 
@@ -129,13 +129,13 @@ static void shared_keys_outlive_their_writer(void) {
     gv_node *node = start(gv_addr(writer));
     gv_changes *changes = gv_shared_watch(node, "config/mode");
     CHECK(changes && gv_wait_joined(node, LONG) == 1);
-    CHECK(gv_shared_set(node, "config/mode", "old", 0, 0) >= 0);
+    CHECK(gv_shared_set(node, "config/mode", "old", 0, 0) == 0);
     expect_change(changes, GV_ADDED, "old");
     gv_changes *seen = gv_shared_watch(writer, "config/mode");
     expect_change(seen, GV_ADDED, "old");
     gv_unwatch(seen);
-    CHECK(gv_shared_set(writer, "config/mode", "new", 0, LONG) == 1);
-    CHECK(gv_shared_set_json(writer, "config/rate", "{\"max\": 5}", 600000, LONG) == 1);
+    CHECK(gv_shared_set(writer, "config/mode", "new", 0, LONG) == 0);
+    CHECK(gv_shared_set_json(writer, "config/rate", "{\"max\": 5}", 600000, LONG) == 0);
     char name[64];
     snprintf(name, sizeof name, "%s", gv_addr(writer));
     gv_stop(writer);
@@ -149,13 +149,14 @@ static void shared_keys_outlive_their_writer(void) {
     double age = difftime(time(NULL), (time_t)(entry->written / 1000));
     CHECK(age > -2 && age < 600);
     gv_free(entry);
-    gv_entry *entries = gv_shared_list(node, "config/");
-    CHECK(entries && entries[0].peer && entries[1].peer && !entries[2].peer);
-    CHECK(strcmp(entries[0].key, "config/mode") == 0 && entries[0].ttl == -1);
+    gv_entry **entries = gv_shared_list(node, "config/");
+    CHECK(entries && entries[0] && entries[1] && !entries[2]);
+    CHECK(strcmp(entries[0]->key, "config/mode") == 0 && entries[0]->ttl == -1);
     gv_free(entries);
 
     /* Nobody is left to keep a copy, but the write stands. */
-    CHECK(gv_shared_delete(node, "config/mode", 20) == 0 && fails_with("not_replicated"));
+    CHECK(gv_shared_delete(node, "config/mode", 20) == -1 && fails_with("not_replicated"));
+    CHECK(!gv_error_not_run());
     expect_change(changes, GV_REMOVED, "new");
     CHECK(!gv_shared_get(node, "config/mode") && fails_with("not_found"));
     CHECK(gv_leave(node, 40) == -1 && fails_with("not_replicated"));
@@ -166,7 +167,7 @@ static void shared_keys_outlive_their_writer(void) {
 
 static void nothing_is_written_before_the_join(void) {
     gv_node *node = start("127.0.0.1:1");
-    CHECK(gv_shared_set(node, "a", "b", 0, 0) == -1 && fails_with("not_joined"));
+    CHECK(gv_shared_set(node, "a", "b", 0, 0) == -1 && fails_with("not_joined") && gv_error_not_run());
     CHECK(gv_publish(node, "deploys", "v1", 20) == -1 && fails_with("not_joined"));
     gv_close(node);
 }
@@ -184,7 +185,7 @@ static void node_without_seeds_waits_for_its_cluster(void) {
     CHECK(time(NULL) - begun < 8);
     gv_node *other = start(NULL);
     const char *seeds[] = {address, NULL};
-    CHECK(gv_join(other, seeds, LONG) == 1 && gv_wait_joined(node, LONG) == 1);
+    CHECK(gv_join(other, seeds, LONG) == 0 && gv_wait_joined(node, LONG) == 1);
     gv_close(other);
     gv_close(node);
 }
@@ -212,15 +213,15 @@ static void messages_reach_the_other_node(gv_node *first, gv_node *second) {
 static void strings_do_not_end_at_a_nul_character(gv_node *node) {
     const char *odd = "nul\xC0\x80z", *json = "\"nul\\u0000z\"";
     CHECK(gv_set_json(node, odd, json, 0) == 0 && !gv_get(node, NULL, "nul"));
-    gv_entry *entry = gv_find(node, "nul");
-    CHECK(entry && strcmp(entry->key, odd) == 0 && strcmp(entry->value, odd) == 0);
-    CHECK(strcmp(entry->json, json) == 0 && gv_delete(node, entry->key) == 1);
-    gv_free(entry);
+    gv_entry **found = gv_find(node, "nul");
+    CHECK(found && strcmp(found[0]->key, odd) == 0 && strcmp(found[0]->value, odd) == 0);
+    CHECK(strcmp(found[0]->json, json) == 0 && gv_delete(node, found[0]->key) == 0);
+    gv_free(found);
 
-    CHECK(gv_shared_set(node, odd, odd, 0, LONG) == 1 && !gv_shared_get(node, "nul"));
-    entry = gv_shared_list(node, "nul");
-    CHECK(entry && strcmp(entry->key, odd) == 0 && strcmp(entry->json, json) == 0);
-    gv_free(entry);
+    CHECK(gv_shared_set(node, odd, odd, 0, LONG) == 0 && !gv_shared_get(node, "nul"));
+    found = gv_shared_list(node, "nul");
+    CHECK(found && strcmp(found[0]->key, odd) == 0 && strcmp(found[0]->json, json) == 0);
+    gv_free(found);
 
     gv_messages *messages = gv_subscribe_topic(node, odd);
     CHECK(gv_publish(node, "nul", "other", LONG) == 0 && gv_publish(node, odd, odd, LONG) == 0);
@@ -264,11 +265,11 @@ static void members_are_selected_by_name_and_as_owners(gv_node *first) {
     const char *settings[] = {"name", "web-1", "interval", "100ms", NULL}, *seeds[] = {gv_addr(first), NULL};
     const char *changes[] = {"role", "\"web\"", "port", "80", "gone", NULL, NULL};
     const char *role[] = {"role", "web", NULL};
-    gv_filter web_servers = {NULL, NULL, NULL, NULL, role, 0};
+    gv_filter web_servers = {NULL, NULL, NULL, NULL, role, 0, {NULL}};
     gv_node *node = gv_start(settings);
     CHECK(node && strcmp(gv_name(node), "web-1") == 0 && gv_update(node, changes) == 0);
     gv_events *events = gv_subscribe(first, "port");
-    CHECK(gv_join(node, seeds, LONG) == 1);
+    CHECK(gv_join(node, seeds, LONG) == 0);
     gv_entry *entry = gv_get_entry(node, gv_addr(first), "zone");
     CHECK(entry && strcmp(entry->name, gv_addr(first)) == 0);
     gv_free(entry);
@@ -276,8 +277,8 @@ static void members_are_selected_by_name_and_as_owners(gv_node *first) {
     entry = gv_get_entry(first, "web-1", "role");
     CHECK(entry && strcmp(entry->name, "web-1") == 0);
     gv_free(entry);
-    gv_member *owners = gv_owners(node, "anna", 5, &web_servers);
-    CHECK(owners && strcmp(owners[0].name, "web-1") == 0 && !owners[0].zone && !owners[1].peer);
+    gv_member **owners = gv_owners(node, "anna", 5, &web_servers);
+    CHECK(owners && strcmp(owners[0]->name, "web-1") == 0 && !owners[0]->zone && !owners[1]);
     gv_free(owners);
     CHECK(gv_leave(node, LONG) == 0);
     gv_unsubscribe(events);
@@ -296,8 +297,8 @@ static void zones_spread_owners_and_members_answer_pings(void) {
     gv_node *two = start_in_zone("a-2", "a", gv_addr(one));
     gv_node *node = start_in_zone("b-1", "b", gv_addr(one));
     for (char key[] = "a"; key[0] <= 'z'; key[0]++) {
-        gv_member *owners = gv_spread_owners(node, key, 2, NULL);
-        CHECK(owners && strcmp(owners[0].zone, owners[1].zone) != 0 && !owners[2].peer);
+        gv_member **owners = gv_spread_owners(node, key, 2, NULL);
+        CHECK(owners && strcmp(owners[0]->zone, owners[1]->zone) != 0 && !owners[2]);
         gv_free(owners);
     }
     CHECK(gv_ping(node, "a-2", LONG) > 0);
@@ -309,17 +310,17 @@ static void zones_spread_owners_and_members_answer_pings(void) {
 }
 
 /* Checks that a list holds only the member with this name, or none if it is NULL, and frees it. */
-static int is_only(gv_member *members, const char *name) {
+static int is_only(gv_member **members, const char *name) {
     CHECK(members);
-    int is_expected = !members[0].peer;
+    int is_expected = !members[0];
     if (name)
-        is_expected = members[0].peer && strcmp(members[0].name, name) == 0 && !members[1].peer;
+        is_expected = members[0] && strcmp(members[0]->name, name) == 0 && !members[1];
     gv_free(members);
     return is_expected;
 }
 
 static void filters_select_members(void) {
-    const gv_filter all = {NULL, NULL, NULL, NULL, NULL, 0};
+    const gv_filter all = {NULL, NULL, NULL, NULL, NULL, 0, {NULL}};
     const char *port[] = {"port", NULL};
     const char *number[] = {"port", "80", NULL};
     const char *string[] = {"port", "\"80\"", NULL};
@@ -363,6 +364,9 @@ static void filters_select_members(void) {
     CHECK(is_only(gv_members(node, &filter), "other"));
     filter.with_text = port;
     CHECK(!gv_members(node, &filter) && fails_with("config") && strstr(gv_error(), "no value"));
+    filter = all;
+    filter.reserved[7] = port;
+    CHECK(!gv_members(node, &filter) && strstr(gv_error(), "reserved"));
     gv_close(node);
     gv_close(other);
 }

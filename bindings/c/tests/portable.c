@@ -27,7 +27,7 @@ int main(void) {
     CHECK(!gv_next_change(changes, 0) && fails_with("timed_out") && !is_readable(gv_changes_fd(changes), 0));
     CHECK(gv_set(first, "port", "80", 0) == 0 && is_readable(gv_changes_fd(changes), LONG));
     gv_change *change = gv_next_change(changes, 0);
-    CHECK(change && strcmp(change->entry.value, "80") == 0);
+    CHECK(change && strcmp(change->entry->value, "80") == 0);
     gv_free(change);
 
     gv_calls *calls = gv_offer(first, "cmd:echo");

@@ -81,7 +81,8 @@ impl Problem {
 
 impl From<grapevine::Error> for Problem {
     fn from(error: grapevine::Error) -> Problem {
-        Problem::new(error.code(), &error)
+        let advice = if let grapevine::Error::Forked = error { ", or use `attach`" } else { "" };
+        Problem::new(error.code(), format!("{error}{advice}"))
     }
 }
 

@@ -147,13 +147,14 @@ def in_c(node, do, key, member, value):
         return [found[0].key.decode(), json.loads(found[0].json)] if found else fail()
 
     def listed(kind, *arguments):
-        for item in c(do, ctypes.POINTER(kind), node, *arguments) or fail():
-            if item.peer is None:
+        for pointer in c(do, ctypes.POINTER(ctypes.POINTER(kind)), node, *arguments) or fail():
+            if not pointer:
                 return
+            item = pointer.contents
             yield json.loads(item.json) if kind is CEntry else item.name.decode()
 
     keys = texts(key)
-    with_keys = (ctypes.c_void_p * 6)(None, None, ctypes.addressof(keys))
+    with_keys = (ctypes.c_void_p * 14)(None, None, ctypes.addressof(keys))
     no_ttl = ctypes.c_uint64(0)
     return {
         "set": lambda: write("set_json", json.dumps(value), no_ttl),
@@ -171,7 +172,7 @@ def in_c(node, do, key, member, value):
         "shared_list": lambda: list(listed(CEntry, key)),
         "publish": lambda: write("publish_json", json.dumps(value), 0),
         "ping": lambda: number(key, -1, returns=ctypes.c_double),
-        "join": lambda: number(keys, 20) or fail(),
+        "join": lambda: number(keys, 20),
         "act": lambda: text(key, -1),
         "tell_all": lambda: number(key, None, None, -1),
     }[do]()
