@@ -9,7 +9,7 @@ use crate::error::Error;
 #[cfg(feature = "encryption")]
 use crate::keyring::Keyring;
 use crate::member::Name;
-use crate::redact::hide_keys;
+use crate::redact::{hide_keys, is_key};
 use crate::value::{RESERVED_PREFIX, Value};
 use crate::zone::Zone;
 
@@ -464,7 +464,7 @@ fn invalid(setting: &'static str, problem: String) -> Error {
 
 /// Refuses an encryption key as the value of a setting that others get to see.
 fn check_not_a_key(text: &str) -> Result<(), String> {
-    if hide_keys(text) == text {
+    if !is_key(text) {
         return Ok(());
     }
     Err("it looks like an encryption key, which belongs in a key file; use another value"
@@ -477,6 +477,13 @@ mod tests {
 
     fn problem(config: Config) -> String {
         config.validate().unwrap_err().to_string()
+    }
+
+    #[test]
+    fn only_a_whole_key_is_refused_as_a_setting() {
+        let path = "/Volumes/Data/Projects/ShopApp/gossip/node0";
+        assert!(check_not_a_key(path).is_ok());
+        assert!(check_not_a_key(&format!("{path}=")).is_err());
     }
 
     #[test]

@@ -45,6 +45,7 @@ pub enum Error {
     CutOff(String),
     /// A key file cannot be read or written, or its content is invalid. The file is unchanged.
     #[error("key file {}: {problem}", .path.display())]
+    #[non_exhaustive]
     KeyFile {
         /// The path to the file.
         path: PathBuf,
@@ -55,6 +56,7 @@ pub enum Error {
     /// another cluster or contains a damaged file. The node was not started, and the files are
     /// unchanged.
     #[error("cannot use the data directory {}: {problem}", .path.display())]
+    #[non_exhaustive]
     DataDir {
         /// The path to the directory.
         path: PathBuf,
@@ -69,6 +71,7 @@ pub enum Error {
          lost in a power cut: {problem}",
         .path.display()
     )]
+    #[non_exhaustive]
     NotSaved {
         /// The path to the directory.
         path: PathBuf,
@@ -85,9 +88,10 @@ pub enum Error {
     Encode(String),
     /// A value cannot be decoded as the requested type.
     #[error(
-        "cannot decode the value{} as {requested}, because it is {found}: {problem}",
+        "cannot decode the value{} ({found}) as {requested}: {problem}",
         .key.as_ref().map(|key| format!(" of the key {key:?}")).unwrap_or_default()
     )]
+    #[non_exhaustive]
     Decode {
         /// The key, if it is known.
         key: Option<String>,
@@ -100,6 +104,7 @@ pub enum Error {
     },
     /// A key is longer than 256 bytes. The map is unchanged.
     #[error("the key is {len} bytes long (the limit is {limit}); shorten it")]
+    #[non_exhaustive]
     KeyTooLong {
         /// The length of the key in bytes.
         len: usize,
@@ -108,6 +113,7 @@ pub enum Error {
     },
     /// A key starts with a prefix that is reserved for this library. The map is unchanged.
     #[error("cannot change the key {key:?}: the prefix {prefix:?} is reserved; choose another key")]
+    #[non_exhaustive]
     ReservedKey {
         /// The key.
         key: String,
@@ -120,6 +126,7 @@ pub enum Error {
         "the encoded value is {len} bytes long (the limit is {limit}); split it, or raise \
          `limits.value_bytes` on every node"
     )]
+    #[non_exhaustive]
     ValueTooLarge {
         /// The encoded size of the value in bytes.
         len: usize,
@@ -132,6 +139,7 @@ pub enum Error {
         "the map is full ({keys} keys, {bytes} bytes); delete keys, or raise `limits.keys` or \
          `limits.map_bytes` on every node"
     )]
+    #[non_exhaustive]
     MapFull {
         /// The number of keys in the map.
         keys: usize,
@@ -146,6 +154,7 @@ pub enum Error {
          `limits.keys` or `limits.map_bytes` on every node"
     )]
     #[strum(serialize = "map_full")]
+    #[non_exhaustive]
     SharedKeysFull {
         /// The number of shared keys.
         keys: usize,
@@ -159,19 +168,19 @@ pub enum Error {
          lost with this node; {}",
         replication_advice(.failed_peer.as_deref())
     )]
+    #[non_exhaustive]
     NotReplicated {
         /// The key.
         key: String,
         /// The name of a peer that has failed, if no peer is alive.
         failed_peer: Option<String>,
     },
-    /// A topic name is empty or too long.
-    #[error("the topic name is {len} bytes long; use 1 to {limit} bytes")]
+    /// A topic name is empty, too long, or contains `*`.
+    #[error("invalid topic name: {problem}")]
+    #[non_exhaustive]
     InvalidTopic {
-        /// The length of the name in bytes.
-        len: usize,
-        /// The limit in bytes.
-        limit: usize,
+        /// What is wrong and how to fix it.
+        problem: String,
     },
     /// The changes passed to [`Node::update`](crate::node::Node::update) are too large. The map is
     /// unchanged.
@@ -179,6 +188,7 @@ pub enum Error {
         "the update adds up to {len} bytes (the limit is {limit}); combine related data into a \
          single value"
     )]
+    #[non_exhaustive]
     UpdateTooLarge {
         /// The size of the keys and encoded values in bytes, plus 12 per key.
         len: usize,
@@ -196,6 +206,7 @@ pub enum Error {
         "earlier messages or writes are still spreading; slow down, or try again in \
          {retry_after:?}"
     )]
+    #[non_exhaustive]
     Overloaded {
         /// How long to wait before retrying.
         retry_after: Duration,
@@ -211,6 +222,7 @@ pub enum Error {
         "{name} did not answer within {timeout:?}; it may be down or unreachable, or a datagram \
          was lost"
     )]
+    #[non_exhaustive]
     NoAnswer {
         /// The member that was pinged.
         name: Name,

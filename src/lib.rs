@@ -203,7 +203,7 @@ pub use error::Error;
 pub use event::{Event, EventFilter, EventKind};
 pub use member::{Member, MemberState, Name, ParsePeerAddrError, PeerAddr};
 pub use node::{
-    Builder, Change, Entry, Extension, Health, MemberFilter, Node, SetOptions, Update, Watch,
+    Builder, Change, Entry, Extension, Health, Iter, MemberFilter, Node, SetOptions, Update, Watch,
     WeakNode,
 };
 #[cfg(feature = "encryption")]

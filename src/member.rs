@@ -240,6 +240,7 @@ impl Name {
     ///
     /// The member with the highest weight [owns](crate::node::Node::owners) the key. The result is
     /// stable across releases.
+    #[doc(hidden)]
     pub fn weight(&self, key: &[u8]) -> u64 {
         let mut hasher = SipHasher13::new();
         hasher.write(&(key.len() as u64).to_le_bytes());
@@ -266,6 +267,30 @@ impl From<PeerAddr> for Name {
 impl From<&str> for Name {
     fn from(text: &str) -> Name {
         text.parse::<PeerAddr>().map_or_else(|_| Name(Form::Given(text.into())), Name::from)
+    }
+}
+
+impl From<&String> for Name {
+    fn from(text: &String) -> Name {
+        Name::from(text.as_str())
+    }
+}
+
+impl From<String> for Name {
+    fn from(text: String) -> Name {
+        Name::from(text.as_str())
+    }
+}
+
+impl From<&PeerAddr> for Name {
+    fn from(peer: &PeerAddr) -> Name {
+        Name::from(*peer)
+    }
+}
+
+impl From<SocketAddr> for Name {
+    fn from(addr: SocketAddr) -> Name {
+        Name::from(PeerAddr::from(addr))
     }
 }
 

@@ -26,6 +26,13 @@ pub fn hide_keys(text: &str) -> String {
     shown
 }
 
+/// Whether a whole line of this text is an encryption key, with its padding. Hiding a key can rest
+/// on a guess, but refusing a setting can't.
+pub fn is_key(text: &str) -> bool {
+    let mut lines = text.lines().filter_map(|line| line.trim().strip_suffix('='));
+    lines.any(|digits| hide_keys(digits) == HIDDEN_KEY)
+}
+
 /// Rewrites one of serde's errors without the value that caused it, which may be secret.
 pub fn hide_value(text: &str) -> String {
     const WITHOUT_VALUE: [&str; 4] =

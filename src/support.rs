@@ -11,7 +11,7 @@ use socket2::SockRef;
 // Parsing and checking settings.
 pub use crate::config::{at_most, resolve, with_port};
 // Keeping secrets out of errors and logs.
-pub use crate::redact::{hide_keys, hide_value};
+pub use crate::redact::{hide_keys, hide_value, is_key};
 // Wiping keys.
 #[cfg(feature = "encryption")]
 pub use crate::keyring::secret::overwrite_the_stack;

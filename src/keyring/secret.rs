@@ -102,6 +102,7 @@ impl SecretKey {
 
     /// Returns the derived key for service connections. It reveals nothing about the datagram key,
     /// but must be kept just as secret.
+    #[doc(hidden)]
     pub fn for_services(&self) -> &[u8; KEY_BYTES] {
         &self.0.services
     }
@@ -183,6 +184,7 @@ impl fmt::Display for SecretKey {
 impl KeyId {
     /// Returns the single byte that identifies the key in datagrams and handshakes. It is never 0,
     /// which means no encryption. Several keys in a keyring may share the same byte.
+    #[doc(hidden)]
     pub fn on_the_wire(self) -> u8 {
         self.0[0].max(1)
     }

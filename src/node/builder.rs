@@ -264,6 +264,7 @@ impl Builder {
     ///
     /// A library that starts a node on behalf of an application can use this to decide whether to
     /// supply its own default.
+    #[doc(hidden)]
     pub fn has_bind(&self) -> bool {
         self.has_bind
     }
@@ -328,7 +329,7 @@ impl Builder {
     /// Returns the same errors as [`Builder::start`], or [`Error::Stopped`] if `prepare` stopped
     /// the node. If `prepare` fails, its error is returned, and no other member hears of the node.
     pub fn start_with<R>(
-        self,
+        mut self,
         prepare: impl FnOnce(&Node) -> Result<R, Error>,
     ) -> Result<(Node, R), Error> {
         if let Some(error) = self.error {
@@ -345,6 +346,8 @@ impl Builder {
                 Arc::new(UdpTransport::bind(addr).map_err(|cause| Error::Bind { addr, cause })?)
             }
         };
+        let fixed_port = if transport.has_fixed_port() { transport.local_addr().port() } else { 0 };
+        self.config.bind.set_port(fixed_port);
         let (node, prepared) = Node::start(self.config, transport, prepare)?;
         if let Some(follow_key_file) = self.follow_key_file {
             follow_key_file(&node)?;

@@ -1,4 +1,4 @@
-//! Reserved keys for libraries that are built on top of a node.
+//! Reserved keys for our crates that are built on top of a node. This is not public API.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -9,13 +9,14 @@ use crate::sync::Mutex;
 use crate::value::{IntoValue, RESERVED_PREFIX};
 
 /// The node itself uses these reserved keys and everything under them.
-const USED_BY_THE_NODE: [&str; 6] = ["keyring", "message", "name", "restoring", "seed", "shared"];
+const USED_BY_THE_NODE: [&str; 4] = ["keyring", "message", "name", "seed"];
 
 /// Exclusive write access to one of a node's reserved keys, returned by [`Node::extension`].
 ///
 /// It keeps the node running. Dropping it lets another extension claim the key, but doesn't delete
 /// the value.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Extension {
     node: Node,
     key: Arc<str>,
@@ -47,13 +48,14 @@ impl Node {
     /// assert!(node.get(node.addr(), "grapevine/cache").is_some());
     /// assert!(node.extension("cache").is_none());
     /// assert!(node.extension("keyring").is_none());
-    /// assert!(node.extension("shared/log_level").is_none());
+    /// assert!(node.extension("message/count").is_none());
     /// assert!(node.extension("").is_none());
     ///
     /// drop(cache);
     /// assert!(node.extension("cache").is_some());
     /// # Ok::<(), grapevine::Error>(())
     /// ```
+    #[doc(hidden)]
     pub fn extension(&self, name: &str) -> Option<Extension> {
         let key = format!("{RESERVED_PREFIX}{name}");
         let (first_part, _) = name.split_once('/').unwrap_or((name, ""));

@@ -106,6 +106,7 @@ fn cut_off(core: &Core, now: Instant, keyring: Option<&Keyring>) -> Option<Strin
 ///
 /// It never waits for the node's lock, and doesn't keep the node running.
 #[derive(Clone)]
+#[doc(hidden)]
 pub struct KeyringReader(Arc<VersionedKeyring>);
 
 struct VersionedKeyring {
@@ -272,6 +273,7 @@ impl Security<'_> {
     /// assert_eq!(reader.keyring(), node.security().keyring());
     /// # Ok::<(), grapevine::Error>(())
     /// ```
+    #[doc(hidden)]
     pub fn keyring_reader(&self) -> KeyringReader {
         self.node.inner.keys.clone()
     }

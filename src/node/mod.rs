@@ -10,6 +10,7 @@ mod key_file;
 #[cfg(feature = "encryption")]
 mod keyring;
 mod health;
+mod iter;
 mod joining;
 pub(crate) mod layers;
 pub(crate) mod metrics;
@@ -28,6 +29,7 @@ pub use entry::Entry;
 pub use extension::Extension;
 pub use filter::MemberFilter;
 pub use health::Health;
+pub use iter::Iter;
 #[cfg(feature = "encryption")]
 pub use key_file::KeyFileWatch;
 #[cfg(feature = "encryption")]

@@ -86,7 +86,7 @@ impl Node {
     /// let mut addresses = BTreeMap::new();
     /// # node.stop();
     /// # let _watchdog = grapevine_watchdog::start();
-    /// for change in watch.iter() {
+    /// for change in watch {
     ///     match change {
     ///         Change::Added(entry) | Change::Updated(entry) => match entry.decode::<String>() {
     ///             Ok(address) => addresses.insert((entry.peer, entry.key), address),
@@ -180,6 +180,11 @@ impl<T> Watch<T> {
     /// Returns a blocking iterator over the changes, which ends when the node stops.
     pub fn iter(&self) -> impl Iterator<Item = Change<T>> + '_ {
         std::iter::from_fn(|| self.recv())
+    }
+
+    /// Returns an iterator over the changes that are ready, which never blocks.
+    pub fn try_iter(&self) -> impl Iterator<Item = Change<T>> + '_ {
+        std::iter::from_fn(|| self.try_recv().ok())
     }
 
     /// Returns a channel for `crossbeam_channel::select!` that is ready while there is something to

@@ -141,6 +141,13 @@ pub struct SetOptions {
     pub(crate) unless_overloaded: bool,
 }
 
+impl From<Option<Duration>> for SetOptions {
+    /// Sets only the [TTL](SetOptions::ttl).
+    fn from(ttl: Option<Duration>) -> SetOptions {
+        SetOptions::new().ttl(ttl)
+    }
+}
+
 impl SetOptions {
     /// Creates the default options.
     pub fn new() -> Self {
@@ -162,7 +169,7 @@ impl SetOptions {
     ///
     /// let node = Node::builder().start()?;
     /// match node.set_with("load", &0.7, SetOptions::new().unless_overloaded()) {
-    ///     Err(Error::Overloaded { retry_after }) => println!("retry in {retry_after:?}"),
+    ///     Err(Error::Overloaded { retry_after, .. }) => println!("retry in {retry_after:?}"),
     ///     other => println!("version {}", other?),
     /// }
     /// # Ok::<(), grapevine::Error>(())

@@ -157,18 +157,18 @@ impl Context {
     }
 
     /// The wall clock in milliseconds since 1970, ignoring any adjustments since the node started.
-    pub(crate) fn wall_clock(&self) -> u64 {
+    pub(crate) fn unadjusted_wall_ms(&self) -> u64 {
         self.epoch_ms.saturating_add(self.now.as_micros() / 1_000)
     }
 
     /// The wall clock in microseconds since 1970, including adjustments.
-    pub(crate) fn wall_clock_micros(&self) -> u64 {
+    pub(crate) fn adjusted_wall_micros(&self) -> u64 {
         let unadjusted = self.epoch_ms.saturating_mul(1_000).saturating_add(self.now.as_micros());
         unadjusted.saturating_add_signed(self.clock_adjustment_ms.saturating_mul(1_000))
     }
 
     /// Whether newcomers can't rely on this node to have the cluster's state.
-    pub(crate) fn is_joining(&self) -> bool {
+    pub(crate) fn may_lack_state(&self) -> bool {
         !self.has_joined || self.awaits_table
     }
 

@@ -71,7 +71,7 @@ impl Maps<'_> {
 
     /// Whether a generation began within this time of now, going by the wall clocks.
     pub(crate) fn is_recent(&self, generation: u64, time: Duration) -> bool {
-        Duration::from_millis(generation.abs_diff(self.0.wall_clock_micros() / 1_000)) < time
+        Duration::from_millis(generation.abs_diff(self.0.adjusted_wall_micros() / 1_000)) < time
     }
 
     pub(crate) fn random(&mut self) -> u32 {

@@ -12,7 +12,7 @@ const MAX_DATAGRAMS: usize = 4;
 
 /// Tells a random peer about the publishers that have departed recently.
 pub(super) fn handle_interval(cx: &mut Context) {
-    let news = cx.departures.handle_interval(cx.now, cx.wall_clock());
+    let news = cx.departures.handle_interval(cx.now, cx.unadjusted_wall_ms());
     tell(cx, news, 1);
 }
 

@@ -41,6 +41,7 @@ pub trait Published: Clone {
     }
 }
 
+#[doc(hidden)]
 impl Published for Event {
     type Filter = EventFilter;
 
@@ -383,6 +384,11 @@ impl<E: Published> Subscription<E> {
     /// Returns a blocking iterator that ends after the last event.
     pub fn iter(&self) -> impl Iterator<Item = E> + '_ {
         std::iter::from_fn(|| self.recv())
+    }
+
+    /// Returns an iterator over the events that are ready, which never blocks.
+    pub fn try_iter(&self) -> impl Iterator<Item = E> + '_ {
+        std::iter::from_fn(|| self.try_recv().ok())
     }
 
     /// Returns a channel for `crossbeam_channel::select!` that is ready while there is something to

@@ -204,7 +204,7 @@ impl SharedKeys {
         self.write(&[change], options)
     }
 
-    /// Sets many keys, each with an optional TTL, for example to restore a backup.
+    /// Sets many keys, each with its [`SetOptions`] or just a TTL, for example to restore a backup.
     ///
     /// These are new writes, so they supersede whatever the cluster has. Other keys stay as they
     /// are. If a key appears twice, its last value counts. Other members may see some of the keys
@@ -222,16 +222,19 @@ impl SharedKeys {
     ///
     /// # Errors
     /// Returns the same errors as [`SharedKeys::set`]. On error, none of the keys is written.
-    pub fn import<K: AsRef<str>>(
+    pub fn import<K: AsRef<str>, O: Into<SetOptions>>(
         &self,
-        entries: impl IntoIterator<Item = (K, Value, Option<Duration>)>,
+        entries: impl IntoIterator<Item = (K, Value, O)>,
     ) -> Result<SharedWrite, Error> {
         let mut changes = BTreeMap::new();
-        for (key, value, ttl) in entries {
+        let mut for_all = SetOptions::new();
+        for (key, value, options) in entries {
+            let SetOptions { ttl, unless_overloaded } = options.into();
+            for_all.unless_overloaded |= unless_overloaded;
             let key = Key::from(key.as_ref());
             changes.insert(key.clone(), SharedChange { key, value: Some(value), ttl });
         }
-        self.write(&Vec::from_iter(changes.into_values()), SetOptions::new())
+        self.write(&Vec::from_iter(changes.into_values()), for_all)
     }
 
     /// Deletes a key for the whole cluster.

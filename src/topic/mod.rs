@@ -115,11 +115,18 @@ impl Topic {
     /// don't have to be created or removed. The handle keeps the node running.
     ///
     /// # Errors
-    /// - [`Error::InvalidTopic`] if the name is empty or too long.
+    /// - [`Error::InvalidTopic`] if the name is empty or too long, or contains `*`, which is
+    ///   reserved.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn new(node: &Node, name: &str) -> Result<Topic, Error> {
         if !(1..=MAX_TOPIC_BYTES).contains(&name.len()) {
-            return Err(Error::InvalidTopic { len: name.len(), limit: MAX_TOPIC_BYTES });
+            let len = name.len();
+            let problem = format!("it is {len} bytes long; use 1 to {MAX_TOPIC_BYTES} bytes");
+            return Err(Error::InvalidTopic { problem });
+        }
+        if name.contains('*') {
+            let problem = "`*` is reserved, and isn't a wildcard; use each topic's full name";
+            return Err(Error::InvalidTopic { problem: problem.to_owned() });
         }
         node.add_layer(Topics::new)?;
         Ok(Topic { node: node.clone(), name: name.into() })
@@ -199,6 +206,7 @@ impl Message {
     }
 }
 
+#[doc(hidden)]
 impl Published for Delivery {
     type Filter = ();
 

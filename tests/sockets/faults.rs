@@ -61,6 +61,10 @@ impl Faulty {
 }
 
 impl Transport for Faulty {
+    fn has_fixed_port(&self) -> bool {
+        false
+    }
+
     fn local_addr(&self) -> SocketAddr {
         self.udp.local_addr()
     }

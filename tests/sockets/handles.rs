@@ -175,3 +175,15 @@ fn wait_until_ends_with_the_condition_the_time_out_or_the_node() {
         }
     }
 }
+
+#[test]
+fn first_node_on_a_transport_with_a_fixed_port_waits_for_its_cluster() {
+    let network = grapevine::transport::MemoryNetwork::new();
+    let is_ready = [0, 9000].map(|port| {
+        let transport = network.bind(([10, 0, 0, 1], port).into()).unwrap();
+        let builder =
+            grapevine::Node::builder().interval(Duration::from_secs(60)).transport(transport);
+        builder.start().unwrap().health().is_ready()
+    });
+    assert_eq!(is_ready, [true, false]);
+}

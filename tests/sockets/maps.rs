@@ -22,11 +22,11 @@ fn a_value_as_large_as_the_limit_arrives_whole() {
     assert_eq!(second.get(first.addr(), "large"), Some(value));
     let larger = Value::from_msgpack(vec![0; limit + 1]);
     let refused = first.set("larger", larger);
-    assert!(matches!(refused, Err(Error::ValueTooLarge { len, limit: most })
+    assert!(matches!(refused, Err(Error::ValueTooLarge { len, limit: most, .. })
             if len == limit + 1 && most == limit));
     assert!(matches!(
         first.set(&"k".repeat(300), &1),
-        Err(Error::KeyTooLong { len: 300, limit: 256 })
+        Err(Error::KeyTooLong { len: 300, limit: 256, .. })
     ));
 }
 

@@ -4,7 +4,7 @@ use std::ffi::{CString, c_char, c_int};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use grapevine::{Error, KeyFileWatch, Node};
+use grapevine::{Error, Node};
 use grapevine_embed::Read;
 use grapevine_embed::host::Task;
 use grapevine_embed::settings::Settings;
@@ -29,7 +29,6 @@ pub struct Started {
     /// Every address and name that was handed out. They can change until the node has joined, but
     /// the pointers stay valid until the node is closed.
     texts: Mutex<Vec<CString>>,
-    _keys: Option<KeyFileWatch>,
 }
 
 pub type gv_node = Handle<Started>;
@@ -79,8 +78,8 @@ pub unsafe extern "C" fn gv_start(settings: *const *const c_char) -> *mut gv_nod
             next = unsafe { next.add(2) };
         }
         prepare_with_log()?;
-        let (service, keys) = chosen.start()?;
-        Ok(give(Started { service, texts: Mutex::default(), _keys: keys }))
+        let service = chosen.start()?;
+        Ok(give(Started { service, texts: Mutex::default() }))
     })
 }
 

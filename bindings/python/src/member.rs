@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use grapevine::{
-    EventFilter, KeyFileWatch, MemberFilter, Name, SetOptions, SharedKeys, SharedWrite, Topic,
-    Update,
+    EventFilter, MemberFilter, Name, SetOptions, SharedKeys, SharedWrite, Topic, Update,
 };
 use grapevine_embed::settings::Settings;
 use grapevine_embed::{Filter, Read, host, value_from_json};
@@ -19,18 +18,13 @@ use crate::owned::Owned;
 use crate::source::{Kind, Source};
 use crate::task::Task;
 
-struct Started {
-    service: Service,
-    _keys: Option<KeyFileWatch>,
-}
-
 /// Values, filters, data and options are JSON. Times are in milliseconds.
 #[pyclass(frozen, module = "grapevine._native")]
-pub(crate) struct Member(Owned<Started>);
+pub(crate) struct Member(Owned<Service>);
 
 impl Member {
     fn with<R>(&self, work: impl FnOnce(&Service) -> R) -> Result<R> {
-        Ok(work(&self.0.get()?.service))
+        Ok(work(&*self.0.get()?))
     }
 
     /// Fails with `not_joined` if the read has to wait for the join. Python does that waiting.
@@ -66,11 +60,10 @@ impl Member {
         guest::prepare();
         convert::Imports::get(py)?;
         // Both steps may query DNS.
-        let started: Result<Started> = py.detach(|| {
+        let started: Result<Service> = py.detach(|| {
             let mut chosen = Settings::for_application();
             settings.iter().try_for_each(|(name, text)| chosen.set(name, text))?;
-            let (service, _keys) = chosen.start()?;
-            Ok(Started { service, _keys })
+            Ok(chosen.start()?)
         });
         Ok(Member(Owned::new(started?)))
     }
@@ -317,10 +310,10 @@ impl Member {
     }
 
     fn close(&self, py: Python<'_>) {
-        let Some(started) = self.0.close() else { return };
+        let Some(service) = self.0.close() else { return };
         py.detach(move || {
-            started.service.close();
-            started.service.node().stop();
+            service.close();
+            service.node().stop();
         });
     }
 }

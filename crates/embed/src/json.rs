@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use grapevine::support::hide_keys;
+use grapevine::support::is_key;
 use grapevine::{Error, Stats, Value};
 use grapevine_service::json::{parse_typed, parse_value};
 use grapevine_service::{Service, ServiceStats};
@@ -34,7 +34,7 @@ pub fn entry_from_text(text: &str) -> Result<(&str, Value), String> {
     let Some((key, value)) = text.split_once('=') else {
         return Err("missing `=`; write KEY=VALUE, like color=red".to_owned());
     };
-    if value.trim().is_empty() && hide_keys(text) != text {
+    if is_key(text) {
         return Err("it looks like an encryption key, which belongs in a key file".to_owned());
     }
     let (key, value) = match key.strip_suffix(':') {

@@ -1,7 +1,7 @@
 //! Code shared by Grapevine's CLI and language bindings: settings by name, values as JSON, and
 //! support for running inside another language's runtime.
 //!
-//! A Rust application needs this crate only to read [`settings`] from a file or a command line.
+//! **This crate is internal**, and any release may change it. Applications use `grapevine-cluster`.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), warn(clippy::needless_for_each))]

@@ -11,7 +11,7 @@
 //! settings.set("interval", "500ms")?;
 //! settings.set("limits.keys", "1000")?;
 //! settings.set("set", "port=80")?;
-//! let (service, _key_file) = settings.start()?;
+//! let service = settings.start()?;
 //! # Ok::<(), grapevine::Error>(())
 //! ```
 
@@ -22,13 +22,10 @@ use std::time::Duration;
 
 use grapevine::keyring::KeyFile;
 use grapevine::support::{hide_keys, resolve, with_port};
-use grapevine::{Builder, Config, DEFAULT_PORT, Error, KeyFileWatch, Value};
+use grapevine::{Builder, Config, DEFAULT_PORT, Error, Value};
 use grapevine_service::{Pattern, Service, ServiceBuilder, ServiceConfig, port_above};
 
 use crate::json::entry_from_text;
-
-/// How often the key file is checked for changes.
-const KEY_FILE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings of a node and its service.
 #[derive(Clone, Debug, Default)]
@@ -247,30 +244,28 @@ impl Settings {
             self.node.bind = port_above(listen)?;
         }
         self.node.check()?;
-        self.service.validate()?;
+        self.service.check()?;
         Ok(self)
     }
 
-    /// Starts the node and its service. Changes to the key file are applied for as long as you keep
-    /// the returned [`KeyFileWatch`].
+    /// Starts the node and its service.
     ///
     /// # Errors
     /// Returns any error from [`Settings::complete`], [`KeyFile::load`] or
     /// [`ServiceBuilder::start`]. Returns [`Error::Config`] if encryption keys are missing, although
     /// [`Settings::for_application`] has found that they are expected.
-    pub fn start(self) -> Result<(Service, Option<KeyFileWatch>), Error> {
-        let Settings { mut node, service, key_file, needs_keys, .. } = self.complete()?;
+    pub fn start(self) -> Result<Service, Error> {
+        let Settings { node, service, key_file, needs_keys, .. } = self.complete()?;
         if needs_keys && key_file.is_none() && node.keyring.is_none() {
             let problem = "GRAPEVINE_KEY_FILE is set, but only the agent reads it; pass its value \
                            as this setting, or unset it to run without encryption";
             return Err(Error::Config { setting: "key_file", problem: problem.to_owned() });
         }
-        if let Some(file) = &key_file {
-            node.keyring = Some(file.load()?);
+        let mut gossip = Builder::from(node);
+        if let Some(file) = key_file {
+            gossip = gossip.key_file(file.path());
         }
-        let service = ServiceBuilder::from(service).gossip(Builder::from(node)).start()?;
-        let watch = key_file.map(|file| file.watch(service.node(), KEY_FILE_INTERVAL));
-        Ok((service, watch.transpose()?))
+        ServiceBuilder::from(service).gossip(gossip).start()
     }
 }
 

@@ -203,7 +203,7 @@ impl ServiceBuilder {
         if grapevine::support::has_lost_threads() {
             return Err(Error::Forked);
         }
-        self.config.validate()?;
+        self.config.check()?;
         let mut gossip = self.gossip.unwrap_or_default();
         if let Some(listen) = self.config.listen
             && !gossip.has_bind()
@@ -242,6 +242,7 @@ impl ServiceBuilder {
 ///
 /// # Errors
 /// Returns [`Error::Config`] if the port is 65535.
+#[doc(hidden)]
 pub fn port_above(mut listen: SocketAddr) -> Result<SocketAddr, Error> {
     if listen.port() == 0 {
         return Ok(listen);

@@ -118,7 +118,7 @@ impl ServiceConfig {
     ///
     /// # Errors
     /// Returns [`Error::Config`] for the first invalid setting.
-    pub fn validate(&self) -> Result<(), Error> {
+    pub fn check(&self) -> Result<(), Error> {
         let milliseconds = Duration::from_millis;
         within("service.timeout", self.timeout, milliseconds(1)..=LONGEST)?;
         within("service.workers", self.workers, 1..=1_024)?;
@@ -190,7 +190,7 @@ mod tests {
         let refused = |change: fn(&mut ServiceConfig)| {
             let mut config = ServiceConfig::default();
             change(&mut config);
-            config.validate().map_err(|error| error.to_string())
+            config.check().map_err(|error| error.to_string())
         };
         assert_eq!(refused(|_| ()), Ok(()));
         assert!(refused(|config| config.workers = 0).unwrap_err().contains("workers"));

@@ -15,6 +15,7 @@ use serde_json::Value;
 #[non_exhaustive]
 pub enum ActError {
     /// No node offers an action that matches the message. Nothing was run.
+    #[non_exhaustive]
     NotFound {
         /// The keys of the call's pattern, with the values of `role` and `cmd`. Other values are
         /// left out, because they may be secret.
@@ -24,6 +25,7 @@ pub enum ActError {
     /// says what happened with each seed. Nothing was run.
     NotJoined(String),
     /// No result arrived in time. The action may have run, or may still be running.
+    #[non_exhaustive]
     TimedOut {
         /// The call's timeout.
         after: Duration,
@@ -33,6 +35,7 @@ pub enum ActError {
     /// The connection broke after the message was sent. The action may have run.
     ///
     /// An [idempotent](crate::Call::idempotent) call tries to fail over to another provider first.
+    #[non_exhaustive]
     ConnectionLost {
         /// The provider's address.
         addr: String,
@@ -40,11 +43,13 @@ pub enum ActError {
         problem: String,
     },
     /// No provider could be reached. Nothing was run.
+    #[non_exhaustive]
     Unreachable {
         /// The addresses that were tried, and why each one failed.
         problems: Vec<(String, String)>,
     },
     /// The providers are out of queue space or memory. Nothing was run, so you can retry later.
+    #[non_exhaustive]
     Overloaded {
         /// The address of the overloaded provider.
         addr: String,
@@ -54,6 +59,7 @@ pub enum ActError {
     InvalidMessage(String),
     /// The message is longer than
     /// [`ServiceConfig::message_bytes`](crate::ServiceConfig::message_bytes). Nothing was run.
+    #[non_exhaustive]
     MessageTooLarge {
         /// The length of the message in bytes.
         len: usize,

@@ -78,7 +78,7 @@ impl Service {
     /// bound, and [`Error::Thread`] if a thread can't be started. If the node has stopped, returns
     /// [`Error::Stopped`] or [`Error::ThreadPanicked`].
     pub fn start(config: ServiceConfig, node: &Node) -> Result<Service, Error> {
-        config.validate()?;
+        config.check()?;
         node.ensure_running()?;
         if grapevine::support::is_simulated(node) {
             let problem = "calls are not simulated; test services with real nodes on loopback";
@@ -290,7 +290,7 @@ impl Service {
     pub fn client(&self, addr: &str, pin: impl IntoPattern) -> Result<(), Error> {
         let pin = pin.into_pattern().map_err(|error| config("pin", error.to_string()))?;
         ServiceConfig { clients: vec![(addr.to_owned(), pin.clone())], ..ServiceConfig::default() }
-            .validate()?;
+            .check()?;
         if self.inner.shared.directory.add_client(addr, &pin) {
             Ok(())
         } else {

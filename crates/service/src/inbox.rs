@@ -178,11 +178,6 @@ impl Inbox {
         self.queue.len()
     }
 
-    /// Like [`Inbox::waiting`], but counts only the calls for one pattern.
-    pub fn waiting_for(&self, pattern: &Pattern) -> usize {
-        self.queue.count(pattern)
-    }
-
     /// Waits until the calls for `pattern`, or all calls, are answered, and returns how many are
     /// left. Not public API.
     #[doc(hidden)]

@@ -55,6 +55,7 @@ extern crate grapevine_watchdog;
 mod sync;
 mod lock;
 mod threads;
+#[doc(hidden)]
 pub mod json;
 mod error;
 mod pattern;

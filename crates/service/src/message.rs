@@ -257,6 +257,7 @@ pub fn message(pattern: &str, data: Option<&str>) -> Result<CallMessage, ActErro
 ///
 /// # Errors
 /// Returns [`ActError::InvalidMessage`] if the pattern or the data is invalid.
+#[doc(hidden)]
 pub fn typed_message(pattern: &str, data: Option<&str>) -> Result<CallMessage, ActError> {
     combine(pattern, data, text::parse_typed)
 }

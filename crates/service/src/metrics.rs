@@ -63,7 +63,7 @@ fn histogram(text: &mut Text, name: &str, help: &str, latency: &Latency) {
     let mut bucket = |bound: String, count: u64| {
         let _ = writeln!(text.0, "grapevine_{name}_bucket{} {count}", label("le", bound));
     };
-    for (bound, count) in Latency::BOUNDS.iter().zip(latency.counts) {
+    for (bound, count) in latency.buckets() {
         bucket(bound.as_secs_f64().to_string(), count);
     }
     bucket("+Inf".to_owned(), latency.count);

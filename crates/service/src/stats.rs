@@ -75,7 +75,7 @@ pub struct ProviderStats {
     pub ejected: Vec<Pattern>,
 }
 
-/// A latency histogram. Percentiles are interpolated within the buckets of `counts`, as in
+/// A latency histogram. Percentiles are interpolated within its buckets, as in
 /// Prometheus.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
@@ -97,12 +97,12 @@ pub struct Latency {
     pub sum: Duration,
     /// The number of samples at or below each of [`Latency::BOUNDS`].
     #[serde(skip)]
-    pub counts: [u64; Latency::BOUNDS.len()],
+    counts: [u64; Latency::BOUNDS.len()],
 }
 
 impl Latency {
     /// The upper bounds of the buckets in `counts`.
-    pub const BOUNDS: [Duration; 13] = [
+    const BOUNDS: [Duration; 13] = [
         Duration::from_micros(100),
         Duration::from_micros(250),
         Duration::from_micros(500),
@@ -118,13 +118,19 @@ impl Latency {
         Duration::from_secs(10),
     ];
 
+    /// Returns each bucket's upper bound in ascending order, with the number of samples at or below
+    /// it. Later versions may use other bounds.
+    pub fn buckets(&self) -> impl Iterator<Item = (Duration, u64)> + use<> {
+        Latency::BOUNDS.into_iter().zip(self.counts)
+    }
+
     /// Estimates a percentile, given as a fraction from 0 to 1.
     fn percentile(&self, share: f64) -> Duration {
         let rank = share * self.count as f64;
         let mut lower_bound = Duration::ZERO;
         let mut count_below = 0;
         let last_bucket = (self.max, self.count);
-        for (bound, count) in Latency::BOUNDS.into_iter().zip(self.counts).chain([last_bucket]) {
+        for (bound, count) in self.buckets().chain([last_bucket]) {
             let contains_rank = count as f64 >= rank && count > count_below;
             if contains_rank {
                 let position = (rank - count_below as f64) / (count - count_below) as f64;

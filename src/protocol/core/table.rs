@@ -37,7 +37,7 @@ impl Core {
             let cx = &mut core.cx;
             let Some(last) = changes.last() else { return Ok(0) };
             let since = cx.table.changes();
-            shared::write(cx, changes, system_clock.unwrap_or(cx.wall_clock_micros()))?;
+            shared::write(cx, changes, system_clock.unwrap_or(cx.adjusted_wall_micros()))?;
             core.receipts.note_write(since, cx.table.changes(), last.key.clone());
             Ok(cx.table.changes())
         })?

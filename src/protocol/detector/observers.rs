@@ -193,7 +193,7 @@ impl Observers {
             counter: self.counter,
             status: cx.members.own_record().status,
             fingerprint: cx.members.fingerprint(),
-            is_joining: cx.is_joining(),
+            is_joining: cx.may_lack_state(),
             is_answer: false,
             table_sum: cx.table.sum(),
         }

@@ -48,7 +48,9 @@ pub(crate) fn weigh(cx: &mut Context, sender: PeerAddr, record: &Record, sent_as
     let is_first_hand = sender == peer;
     let is_recent_rumor =
         sent_as == SentAs::Rumor && is_established(cx.now, &cx.members, interval, sender);
-    if is_first_hand || is_recent_rumor || is_young(cx.wall_clock(), &cx.members, interval, record)
+    if is_first_hand
+        || is_recent_rumor
+        || is_young(cx.unadjusted_wall_ms(), &cx.members, interval, record)
     {
         believe(cx, peer);
     }
@@ -108,7 +110,12 @@ mod tests {
         let is_young_after = |seconds, peers| {
             let mut cx = Context::with_peers(peers);
             cx.now = cx.now + Duration::from_secs(seconds);
-            is_young(cx.wall_clock(), &cx.members, cx.config.interval, &cx.members.own_record())
+            is_young(
+                cx.unadjusted_wall_ms(),
+                &cx.members,
+                cx.config.interval,
+                &cx.members.own_record(),
+            )
         };
         assert!(!is_young_after(6, 16));
         assert!(is_young_after(20, 100));

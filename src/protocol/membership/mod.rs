@@ -29,7 +29,7 @@ pub(super) fn apply(cx: &mut Context, record: &Record) -> Result<bool, Refusal> 
     let member = cx.members.get(peer);
     let known_generation = member.map_or(0, |member| member.generation());
     if generation > known_generation {
-        refutation::check_generation(generation, cx.wall_clock_micros())?;
+        refutation::check_generation(generation, cx.adjusted_wall_micros())?;
     }
     let Some(member) = member else {
         // Only members that are alive are added.

@@ -70,7 +70,7 @@ impl Refutation {
         // A higher incarnation only refutes a wrong status, and only until incarnations run out.
         if !is_ahead && let Some(refuted) = status.refuted() {
             self.raise_incarnation(cx, from, status.state(), refuted);
-        } else if let Err(reason) = check_generation(claim.generation, cx.wall_clock_micros()) {
+        } else if let Err(reason) = check_generation(claim.generation, cx.adjusted_wall_micros()) {
             cx.refuse(reason, from);
         } else {
             self.raise_generation(cx, from, claim.generation);

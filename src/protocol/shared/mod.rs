@@ -158,7 +158,7 @@ fn whole_seconds(time: Duration) -> u64 {
 
 /// Merges an item that a peer encoded `age` ago. Returns its key if that has changed the table.
 fn merge(cx: &mut Context, item: &SharedItem<'_>, age: Duration) -> Result<Option<Key>, Refusal> {
-    if is_too_far_ahead(item, cx.wall_clock_micros()) {
+    if is_too_far_ahead(item, cx.adjusted_wall_micros()) {
         return Err(Refusal::FarFuture);
     }
     restore(cx, item, age)
@@ -182,7 +182,7 @@ pub(super) fn restore(
     let key = Key::from(item.key);
     let deadline = ttl.map(|ttl| cx.now + ttl.saturating_sub(age));
     let mut record = SharedRecord::new(&key, encoded, deadline);
-    if is_too_far_ahead(item, cx.wall_clock_micros()) {
+    if is_too_far_ahead(item, cx.adjusted_wall_micros()) {
         // Peers would refuse it, along with every write that this node based on it.
         record = record.backdated(&key);
     }
@@ -293,7 +293,7 @@ fn warn_if_needed(cx: &mut Context, tombstone: &SharedRecord) {
     } else {
         return;
     };
-    let age = cx.wall_clock_micros().saturating_sub(tombstone.stamp().written()) / 1_000_000;
+    let age = cx.adjusted_wall_micros().saturating_sub(tombstone.stamp().written()) / 1_000_000;
     if age < RECENT_DELETION && allows_once_an_hour(&mut cx.tombstone_warnings, cx.now) {
         let text = format!(
             "more than {limit} different shared keys {keys} were deleted within ten days, so the \
@@ -310,7 +310,7 @@ fn allows_once_an_hour(limiter: &mut Limiter, now: Instant) -> bool {
 
 fn warn_if_ahead(cx: &mut Context, key: &str, record: &SharedRecord) {
     let stamp = record.stamp();
-    let seconds = stamp.written().saturating_sub(cx.wall_clock_micros()) / 1_000_000;
+    let seconds = stamp.written().saturating_sub(cx.adjusted_wall_micros()) / 1_000_000;
     if seconds > MAX_SKEW && cx.timestamp_warnings.allows_once_a_minute(cx.now) {
         let writer = stamp.writer;
         let text = format!(

@@ -50,7 +50,7 @@ impl Pages {
             }
         };
         let changes = cx.table.changes();
-        let page = Page { is_last, is_joining: cx.is_joining(), changes, items: &items };
+        let page = Page { is_last, is_joining: cx.may_lack_state(), changes, items: &items };
         let page = Entry::new(0, Content::Value(Value::from_msgpack(page.encode())), None);
         self.keep(Kept { receiver, used: cx.now, page: page.clone() });
         Some((page, Vec::new()))

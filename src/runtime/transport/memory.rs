@@ -91,7 +91,8 @@ impl MemoryNetwork {
         }
         addr.set_ip(addr.ip().to_canonical());
         let mut network = self.0.lock();
-        if addr.port() == 0 {
+        let has_fixed_port = addr.port() != 0;
+        if !has_fixed_port {
             addr = network.next_free_port(addr).ok_or(io::ErrorKind::AddrInUse)?;
         }
         if network.inboxes.contains_key(&addr) {
@@ -101,7 +102,14 @@ impl MemoryNetwork {
         let inbox = Arc::new(Inbox { sender, dropped: AtomicU64::new(0) });
         network.inboxes.insert(addr, inbox.clone());
         let is_interrupted = AtomicBool::new(false);
-        Ok(Arc::new(Endpoint { network: self.clone(), addr, inbox, receiver, is_interrupted }))
+        Ok(Arc::new(Endpoint {
+            network: self.clone(),
+            addr,
+            has_fixed_port,
+            inbox,
+            receiver,
+            is_interrupted,
+        }))
     }
 
     /// Drops all datagrams between two addresses, in both directions, until you call
@@ -134,6 +142,7 @@ impl Network {
 struct Endpoint {
     network: MemoryNetwork,
     addr: SocketAddr,
+    has_fixed_port: bool,
     inbox: Arc<Inbox>,
     receiver: Receiver<Option<Datagram>>,
     /// Set by an interrupt that found the inbox full.
@@ -143,6 +152,10 @@ struct Endpoint {
 impl Transport for Endpoint {
     fn local_addr(&self) -> SocketAddr {
         self.addr
+    }
+
+    fn has_fixed_port(&self) -> bool {
+        self.has_fixed_port
     }
 
     fn can_reach(&self, _: SocketAddr) -> bool {

@@ -24,6 +24,12 @@ pub trait Transport: Send + Sync + 'static {
     /// Returns the address that the transport is bound to.
     fn local_addr(&self) -> SocketAddr;
 
+    /// Returns `true` (the default) if an earlier run may have had the same address. A node without
+    /// seeds then waits a few intervals for its old cluster before it starts a new one.
+    fn has_fixed_port(&self) -> bool {
+        true
+    }
+
     /// Returns `true` if this transport can send to `addr`. For example, an IPv4-only socket can't
     /// reach IPv6 addresses.
     fn can_reach(&self, addr: SocketAddr) -> bool;

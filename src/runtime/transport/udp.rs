@@ -27,6 +27,7 @@ const SEND_TIMEOUT: Duration = Duration::from_millis(1);
 pub struct UdpTransport {
     socket: Unshared<UdpSocket>,
     local: SocketAddr,
+    has_fixed_port: bool,
     /// The address at which the socket reaches itself.
     loopback: SocketAddr,
     /// Whether this is an IPv6 socket that can also send to IPv4 addresses.
@@ -60,7 +61,15 @@ impl UdpTransport {
         let local = socket.local_addr()?;
         let loopback = SocketAddr::new(loopback_for(local.ip()), local.port());
         let drops = DropCounter::new(&socket);
-        Ok(UdpTransport { socket, local, loopback, dual_stack, drops, source: Mutex::new(None) })
+        Ok(UdpTransport {
+            socket,
+            local,
+            has_fixed_port: addr.port() != 0,
+            loopback,
+            dual_stack,
+            drops,
+            source: Mutex::new(None),
+        })
     }
 
     /// The address to send from, or `None` to let the system choose.
@@ -75,6 +84,10 @@ impl UdpTransport {
 impl Transport for UdpTransport {
     fn local_addr(&self) -> SocketAddr {
         self.local
+    }
+
+    fn has_fixed_port(&self) -> bool {
+        self.has_fixed_port
     }
 
     fn can_reach(&self, to: SocketAddr) -> bool {

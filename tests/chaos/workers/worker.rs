@@ -30,7 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let (name, value) = setting.split_once('=').ok_or("a setting lacks its value")?;
         settings.set(name, value)?;
     }
-    let (service, _key_file) = settings.start()?;
+    let service = settings.start()?;
     let service = SERVICE.get_or_init(|| service);
     for pattern in env::args().skip(1) {
         service.add(pattern.as_str(), handle)?;

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError, select_biased};
+use crossbeam_channel::{Receiver, TryRecvError, select_biased};
 use grapevine::{EventFilter, Topic};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -13,7 +13,7 @@ use crate::agent::resume::{KnownView, Watched, change_line};
 use crate::agent::running::Agent;
 use crate::events;
 use crate::lines::Writer;
-use crate::protocol::{EventLine, RESTORE_TIME, Reply, ReplyError, line, reply_line};
+use crate::protocol::{EventLine, Reply, ReplyError, line, reply_line};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -184,7 +184,6 @@ fn watch<E: Watched + Send + 'static>(
 /// client is gone or the node stops first.
 fn wait_until_settled(agent: &Agent, client: &Requester) -> bool {
     client.wait_for_join(agent, Duration::MAX).is_ok()
-        && client.gone().recv_timeout(RESTORE_TIME) == Err(RecvTimeoutError::Timeout)
         && select_biased! {
             recv(client.gone()) -> _ => false,
             recv(agent.restored) -> _ => true,

@@ -23,7 +23,7 @@ use services::{SERVICE_EVENTS, ServiceLine};
 /// The states in which members are listed.
 pub const STATES: [&str; 4] = ["joining", "alive", "failed", "left"];
 
-/// The time that clients have to reconnect to a new agent, and to restore their keys and patterns.
+/// The time that clients have to reconnect to a new agent, and to offer their patterns again.
 pub const RESTORE_TIME: Duration = Duration::from_secs(1);
 
 /// The fields of a request, as slices of its text.

@@ -21,7 +21,7 @@ pub struct ServiceLine {
 impl From<ActError> for ReplyError {
     fn from(error: ActError) -> ReplyError {
         let message = match &error {
-            ActError::NotFound { message } => format!("no action found for {message}"),
+            ActError::NotFound { message, .. } => format!("no action found for {message}"),
             ActError::Failed(failure) => failure.message().to_owned(),
             other => other.to_string(),
         };
@@ -38,7 +38,7 @@ impl ReplyError {
             Error::Config { problem, .. } => {
                 ReplyError::new("bad_request", format!("serve: {problem}"))
             }
-            Error::ValueTooLarge { len, limit } => {
+            Error::ValueTooLarge { len, limit, .. } => {
                 let text = format!(
                     "the patterns that this agent offers would take {len} bytes; the maximum is \
                      {limit}"

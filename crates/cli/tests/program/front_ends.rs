@@ -43,7 +43,7 @@ fn settings_mean_the_same() {
         let started = settings.set(&row.name, &row.text).and_then(|()| settings.start());
         let args = [&format!("--{}", row.name.replace(['.', '_'], "-")), row.text.as_str()];
         let Some(wanted) = &row.error else {
-            assert_both_have(&row, started.unwrap().0.node(), &Agent::start(&args));
+            assert_both_have(&row, started.unwrap().node(), &Agent::start(&args));
             continue;
         };
         let of_program = Process::start(&mut agent_command(&args)).end().misused();

@@ -98,7 +98,7 @@ fn start(pairs: &[(&str, &str)]) -> Service {
     for (name, text) in pairs.iter().chain(&key) {
         settings.set(name, text).unwrap();
     }
-    settings.start().unwrap().0
+    settings.start().unwrap()
 }
 
 fn check_operations(perform: impl Fn(&Row) -> Result<Value, Code> + Sync, join: impl FnOnce(&str)) {

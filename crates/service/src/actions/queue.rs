@@ -133,11 +133,6 @@ impl Queue {
         self.calls.lock().waiting.len()
     }
 
-    /// Returns the number of unanswered calls for one pattern.
-    pub(crate) fn count(&self, pattern: &Pattern) -> usize {
-        self.calls.lock().count(pattern)
-    }
-
     /// Waits until the calls for one pattern, or all calls, are answered. Returns how many are left.
     pub(crate) fn wait_until_answered(
         &self,

@@ -83,6 +83,7 @@ pub enum ServiceEvent {
     Stopped,
 }
 
+#[doc(hidden)]
 impl Published for ServiceEvent {
     type Filter = ();
 

@@ -54,7 +54,7 @@ impl Pattern {
     /// Parses a pattern typed by a user, for example on a command line.
     ///
     /// [`str::parse`] follows Seneca, which reads `version:1.10` as `version:1.1`. This function
-    /// keeps the value as it was typed, like [`typed_message`](crate::typed_message).
+    /// keeps the value as it was typed.
     ///
     /// # Errors
     /// Returns [`PatternError`] if the text is invalid or the pattern exceeds the size limits.

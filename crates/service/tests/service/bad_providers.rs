@@ -38,7 +38,7 @@ fn an_advertised_address_that_is_no_service_is_passed_over() {
         let timeout = if *addr == silent.addr() { ms(200) } else { LONG };
         let error = caller.call("a:1").timeout(timeout).send::<Value>().unwrap_err();
         match &error {
-            ActError::Unreachable { problems } => {
+            ActError::Unreachable { problems, .. } => {
                 assert_eq!((&problems[0].0, addr), (&gone, &gone))
             }
             ActError::TimedOut { .. } => assert_eq!(*addr, silent.addr()),
@@ -257,6 +257,10 @@ fn replace(datagram: &mut [u8], old: &[u8], new: &[u8]) {
 }
 
 impl Transport for ForgingTransport {
+    fn has_fixed_port(&self) -> bool {
+        false
+    }
+
     fn local_addr(&self) -> SocketAddr {
         self.0.local_addr()
     }

@@ -237,7 +237,7 @@ fn expired_local_calls_are_not_run() {
     service.call("a:1,n:1").tell().unwrap();
     gate.begun();
     let late = service.act::<Value>("a:1,n:2,timeout$:20");
-    assert_eq!(late, Err(ActError::TimedOut { after: ms(20) }));
+    assert!(matches!(late, Err(ActError::TimedOut { after, .. }) if after == ms(20)), "{late:?}");
     gate.let_one_end();
     service.call("a:1,n:3").tell().unwrap();
     assert_eq!(gate.begun()["n"], 3);

@@ -165,7 +165,7 @@ fn callers_with_another_key_or_cluster_name_get_no_answer() {
         finds(&caller, "a:1");
         let error = caller.act::<Value>("a:1").unwrap_err();
         match error {
-            ActError::Unreachable { problems } => {
+            ActError::Unreachable { problems, .. } => {
                 let refused = ["refused the handshake", "refused a connection without encryption"];
                 assert!(
                     refused.iter().any(|refused| problems[0].1.contains(refused)),

@@ -71,7 +71,10 @@ fn errors_tell_which_limit_a_call_exceeds() {
     assert!(matches!(error, ActError::MessageTooLarge { limit: 10_000, .. }), "{error}");
     assert_eq!(small.stats().requests, 0);
     let error = caller.act::<Value>(message(5_000)).unwrap_err();
-    assert!(matches!(error, ActError::MessageTooLarge { len: 5_001.., limit: 2_000 }), "{error:?}");
+    assert!(
+        matches!(error, ActError::MessageTooLarge { len: 5_001.., limit: 2_000, .. }),
+        "{error:?}"
+    );
     assert_eq!(by(&caller.act::<Value>("a:1").unwrap()), "it");
     assert_eq!(caller.stats().providers[0].connections, 1, "the connection stays open");
     // Nothing was run, so the call may move to a provider with a higher limit.

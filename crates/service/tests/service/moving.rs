@@ -81,7 +81,7 @@ fn errors_list_all_providers_that_were_tried() {
     }
     for _ in 0..3 {
         let error = caller.act::<Value>("a:1").unwrap_err();
-        let ActError::Unreachable { problems } = &error else { panic!("{error}") };
+        let ActError::Unreachable { problems, .. } = &error else { panic!("{error}") };
         assert_eq!(
             problems.len(),
             2,
@@ -251,7 +251,7 @@ fn calls_move_from_providers_that_refuse_to_run_them() {
     [&busy, &ignorant].iter().for_each(|fake| service.client(&fake.addr(), "z:1").unwrap());
     for _ in 0..10 {
         let error = service.call("z:1").default(json!({})).send::<Value>().unwrap_err();
-        assert_eq!(error, ActError::Overloaded { addr: busy.addr() });
+        assert!(matches!(error, ActError::Overloaded { addr, .. } if addr == busy.addr()));
     }
     // Any other error comes from the action itself.
     let service = caller();

@@ -12,7 +12,7 @@ const RESERVED_PREFIX: &str = "grapevine/";
 
 fn is_reserved<T: std::fmt::Debug>(result: Result<T, Error>) {
     match result {
-        Err(Error::ReservedKey { key, prefix }) => {
+        Err(Error::ReservedKey { key, prefix, .. }) => {
             assert!(prefix == RESERVED_PREFIX && key.starts_with(prefix))
         }
         other => panic!("{other:?}"),

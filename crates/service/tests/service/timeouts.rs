@@ -17,7 +17,8 @@ use crate::harness::{
 };
 
 fn timed_out(result: &Result<Value, ActError>, after: Duration) {
-    assert_eq!(*result, Err(ActError::TimedOut { after }));
+    let Err(ActError::TimedOut { after: waited, .. }) = result else { panic!("{result:?}") };
+    assert_eq!(*waited, after);
     assert_eq!(result.as_ref().unwrap_err().code(), "action_timeout");
 }
 

@@ -189,6 +189,10 @@ struct Lossy {
 }
 
 impl Transport for Lossy {
+    fn has_fixed_port(&self) -> bool {
+        false
+    }
+
     fn local_addr(&self) -> SocketAddr {
         self.udp.local_addr()
     }

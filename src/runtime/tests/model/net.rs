@@ -86,6 +86,10 @@ impl Socket {
 }
 
 impl Transport for Socket {
+    fn has_fixed_port(&self) -> bool {
+        false
+    }
+
     fn local_addr(&self) -> SocketAddr {
         self.addr
     }

@@ -14,7 +14,7 @@ use crate::commands::discovery::exec::{Refresh, View};
 use crate::commands::link::{RETRY_PAUSE, earliest};
 use crate::commands::scope::Scope;
 use crate::failure::Failure;
-use crate::protocol::{RESTORE_TIME, line};
+use crate::protocol::line;
 use crate::shell;
 
 /// The replies to a `find` request and to the `members` request that follows it.
@@ -50,13 +50,6 @@ struct Listed {
     was_deleted: bool,
 }
 
-impl Snapshot {
-    fn agent_uptime(&self) -> Duration {
-        let own = self.members.iter().find(|member| member["self"] == true);
-        own.map(since).unwrap_or_default()
-    }
-}
-
 impl View for MemberView {
     const SCOPE: Scope = Scope::Members;
 
@@ -77,10 +70,6 @@ impl View for MemberView {
             members: list(requests, "members", &[], "members")?,
             duration: start.elapsed(),
         };
-        // Applications on this host may still be announcing their keys to a new agent.
-        if snapshot.agent_uptime() < RESTORE_TIME {
-            return Ok(Refresh::Unready("starting".to_owned()));
-        }
         // The agent may have begun to leave in the meantime.
         if let Some(state) = unready_state(requests)? {
             return Ok(Refresh::Unready(state));

@@ -141,7 +141,9 @@ fn key_in_the_wrong_place_is_refused_but_not_printed() {
     let secret = Secret::of_text(MISPLACED);
     let whole_file = format!("# keys\n{MISPLACED}\n");
     let options = "--key-file --config --fanout --cluster --name --zone --seed --data-dir --set --";
-    for text in [MISPLACED, MISPLACED.trim_end_matches('='), &whole_file] {
+    let unpadded = ["--key-file", MISPLACED.trim_end_matches('=')];
+    assert!(!secret.is_in(&Process::start(&mut agent_command(&unpadded)).end().err));
+    for text in [MISPLACED, &whole_file] {
         for option in options.split(' ') {
             let error = Process::start(&mut agent_command(&[option, text])).end().err;
             assert!(!error.is_empty() && !secret.is_in(&error), "{option}: {error}");

@@ -326,7 +326,7 @@ fn no_member_sees_a_part_of_an_update() {
         let error = owner
             .update(Update::from_iter(["a", "b", "c", "d"].map(|key| (key, value(7)))))
             .unwrap_err();
-        assert!(matches!(error, Error::UpdateTooLarge { len: 860, limit: 800 }), "{error}");
+        assert!(matches!(error, Error::UpdateTooLarge { len: 860, limit: 800, .. }), "{error}");
     });
 }
 

@@ -193,7 +193,7 @@ fn value_above_the_limit_is_refused_by_set() {
     for len in [limit + 1, 20_000_000] {
         let value = Value::from_msgpack(vec![0; len]);
         let result = net.act(peers[0], |node, now, out| node.set(now, "large", value, None, out));
-        assert!(matches!(result, Err(Error::ValueTooLarge { len: size, limit: most })
+        assert!(matches!(result, Err(Error::ValueTooLarge { len: size, limit: most, .. })
                 if (size, most) == (len, limit)));
     }
     assert_eq!(net.get(peers[0], peers[0], "large"), None);
@@ -213,7 +213,7 @@ fn value_above_the_limit_is_refused_by_set() {
     let result = net.act(peers[0], |node, now, out| {
         node.set(now, &long, Value::encode(&1).unwrap(), None, out)
     });
-    assert!(matches!(result, Err(Error::KeyTooLong { len: 257, limit: 256 })));
+    assert!(matches!(result, Err(Error::KeyTooLong { len: 257, limit: 256, .. })));
 }
 
 /// A member with a lower limit refuses the value. Later entries still arrive there.
