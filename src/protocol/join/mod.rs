@@ -366,7 +366,7 @@ impl Joiner {
     /// Contacts a node that still takes an earlier run at this address to be alive. If it belongs
     /// to this node's cluster, it won't start looking before it has noticed the restart.
     pub(super) fn mistaken_for_predecessor(&mut self, cx: &mut Context, from: SocketAddr) {
-        if cx.members.alive().is_empty() {
+        if self.initial.is_searching() || cx.members.alive().is_empty() {
             self.contacts.try_old_address(cx, from);
         }
     }

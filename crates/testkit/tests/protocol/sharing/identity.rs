@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use grapevine::{Health, MemberFilter};
-use grapevine_testkit::ms;
+use grapevine::{DetectorConfig, Health, MemberFilter};
+use grapevine_testkit::{ms, with};
 
 use super::disk::{confirm, cut_power, host};
 use super::*;
@@ -25,6 +25,24 @@ fn copy_of_a_disk_does_not_lead_back_to_its_cluster() {
             assert_stays(sim, &members, "mode", Some("production"), TIMEOUT);
         });
     }
+}
+
+#[test]
+fn members_that_restart_together_find_a_survivor_that_has_not_noticed() {
+    each_seed(|sim| {
+        let detector = with!(DetectorConfig { tolerance: 20.0, ..DetectorConfig::default() });
+        let patient = |number| at(number).seed("all.example").detector(detector);
+        sim.set_hostname("all.example", [0, 1, 2].map(|number| addr(number).ip()));
+        let nodes = start_all(sim, 3, patient);
+        SharedKeys::new(&nodes[2]).unwrap().set("mode", "production").unwrap();
+        sim.run_for(secs(100));
+        sim.set_hostname("all.example", [addr(0).ip(), addr(1).ip()]);
+        nodes[0].stop();
+        nodes[1].stop();
+        let [seed, _other] = [0, 1].map(|number| Member::start(sim, patient(number)));
+        seed.node.wait_joined(TIMEOUT).unwrap();
+        assert_eq!(seed.get("mode").as_deref(), Some("production"));
+    });
 }
 
 #[test]
