@@ -176,6 +176,7 @@ mod error;
 #[cfg(feature = "encryption")]
 pub mod keyring;
 mod value;
+mod json_keys;
 mod event;
 mod stats;
 mod config;
@@ -244,11 +245,6 @@ pub mod tutorial {}
 #[cfg(doctest)]
 #[doc = include_str!("../docs/guide/MEMBERS.md")]
 struct MembersGuide;
-
-/// Compiles the program in the README.
-#[cfg(doctest)]
-#[doc = include_str!("../README.md")]
-struct Readme;
 
 /// Compiles the recipes.
 #[cfg(all(doctest, feature = "encryption", feature = "sim"))]

@@ -260,6 +260,11 @@ impl<'a> Reader<'a> {
         matches!(self.rest.first(), Some(0xc4..=0xc6))
     }
 
+    /// Checks whether the next object is an integer, without consuming it.
+    pub(crate) fn at_integer(&self) -> bool {
+        matches!(self.rest.first(), Some(0x00..=0x7f | 0xcc..=0xd3 | 0xe0..))
+    }
+
     /// Checks whether the next object has an extension type, without consuming it.
     pub(crate) fn at_extension(&self) -> bool {
         matches!(self.rest.first(), Some(0xc7..=0xc9 | 0xd4..=0xd8))

@@ -15,8 +15,8 @@ pub const BYTES_KEY: &str = "$bytes";
 pub const INTEGER_TOO_LARGE: &str = "an integer doesn't fit in 64 bits; write it as a string";
 const NOT_FINITE: &str = "NaN and infinity are not supported; use null or a string instead";
 const TOO_DEEP: &str = "it is nested too deeply; the maximum is 63 levels of lists and maps";
-const KEY_IS_NOT_TEXT: &str =
-    "a map key is not a string; convert the keys to strings, or use a list of pairs";
+const UNSUPPORTED_KEY: &str =
+    "a map key is not a string or an integer; convert the keys, or use a list of pairs";
 const LOOKS_LIKE_BYTES: &str =
     "a map with only the key `$bytes` would be read as bytes; pass bytes, or rename the key";
 const UNKNOWN_TYPE: &str = "it contains a type that other languages can't read; use bytes instead";
@@ -42,7 +42,8 @@ pub(crate) fn check_structure(reader: &mut Reader<'_>, depth: usize) -> Result<(
     } else if let Some(pairs) = reader.map_len() {
         let depth = one_deeper(depth)?;
         for _ in 0..pairs {
-            let key = reader.str().map_err(|_| KEY_IS_NOT_TEXT)?;
+            let key = if reader.at_integer() { reader.skip(1).map(|()| "") } else { reader.str() };
+            let key = key.map_err(|_| UNSUPPORTED_KEY)?;
             let mut value = *reader;
             if pairs == 1 && value.str().is_ok_and(|text| tagged_bytes(key, text).is_some()) {
                 return Err(LOOKS_LIKE_BYTES);

@@ -1,6 +1,7 @@
 //! Values: any serde type, encoded as MessagePack.
 
 use std::any::type_name;
+use std::borrow::Cow;
 use std::fmt::{self, Write};
 use std::sync::Arc;
 
@@ -71,8 +72,8 @@ impl Value {
     /// # Errors
     /// Returns [`Error::Encode`] if the `Serialize` implementation fails, or if the value contains
     /// something that not every language can read: NaN, infinity, an integer beyond 64 bits, a map
-    /// key that isn't a string, a map that looks like the JSON form of bytes, or more than 63
-    /// levels of lists and maps.
+    /// key that isn't a string or an integer, a map that looks like the JSON form of bytes, or more
+    /// than 63 levels of lists and maps.
     pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Value, Error> {
         let mut bytes = Vec::new();
         msgpack::write_named(&mut bytes, &ExactNumbers(value)).map_err(Error::Encode)?;
@@ -88,14 +89,18 @@ impl Value {
     /// Decodes the value as a `T`.
     ///
     /// A `Vec<u8>` accepts both bytes and a string, so it can read any file that was stored with
-    /// the CLI's `--raw` option.
+    /// the CLI's `--raw` option. Map keys convert between integers and strings, as in `serde_json`.
     ///
     /// # Errors
     /// Returns [`Error::Decode`] if the value isn't a valid `T`, or isn't valid MessagePack.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Error> {
         let text = if is_bytes::<T>() { self.as_str() } else { None };
         let binary = text.map(|text| Value::binary(text.as_bytes()));
-        msgpack::read_all(&binary.as_ref().unwrap_or(self).0).map_err(|problem| Error::Decode {
+        let decoded = msgpack::read_all(&binary.as_ref().unwrap_or(self).0).or_else(|problem| {
+            let json = msgpack::read_all_seed(&self.0, JsonSeed::default())?;
+            T::deserialize(&json).map_err(|_| problem)
+        });
+        decoded.map_err(|problem| Error::Decode {
             key: None,
             requested: type_name::<T>(),
             found: msgpack::type_of(&self.0),
@@ -213,10 +218,19 @@ pub enum Json {
     Text(String),
     Bytes(#[serde(serialize_with = "as_bytes")] Vec<u8>),
     List(Vec<Json>),
-    Map(#[serde(serialize_with = "as_map")] Vec<(String, Json)>),
+    /// The keys are strings or integers.
+    Map(#[serde(serialize_with = "as_map")] Vec<(Json, Json)>),
 }
 
 impl Json {
+    /// The string that stands for this map key in JSON.
+    pub(crate) fn as_key(&self) -> Cow<'_, str> {
+        match self {
+            Json::Text(text) => text.into(),
+            other => other.to_string().into(),
+        }
+    }
+
     fn means_the_same_as(&self, other: &Json) -> bool {
         match (self, other) {
             (Json::List(ours), Json::List(theirs)) => {
@@ -224,8 +238,8 @@ impl Json {
                     && ours.iter().zip(theirs).all(|(one, other)| one.means_the_same_as(other))
             }
             (Json::Map(ours), Json::Map(theirs)) => {
-                let is_in_theirs = |(key, value): &(String, Json)| {
-                    let found = theirs.iter().find(|(other, _)| other == key);
+                let is_in_theirs = |(key, value): &(Json, Json)| {
+                    let found = theirs.iter().find(|(other, _)| other.as_key() == key.as_key());
                     found.is_some_and(|(_, other)| value.means_the_same_as(other))
                 };
                 ours.len() == theirs.len() && ours.iter().all(is_in_theirs)
@@ -250,7 +264,7 @@ fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Erro
     serializer.collect_map([(BYTES_KEY, Base64::encode_string(bytes))])
 }
 
-fn as_map<S: Serializer>(pairs: &[(String, Json)], serializer: S) -> Result<S::Ok, S::Error> {
+fn as_map<S: Serializer>(pairs: &[(Json, Json)], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_map(pairs.iter().map(|(key, value)| (key, value)))
 }
 
@@ -286,7 +300,7 @@ impl fmt::Display for Json {
                     if index > 0 {
                         f.write_char(',')?;
                     }
-                    write_quoted(f, key)?;
+                    write_quoted(f, &key.as_key())?;
                     write!(f, ":{value}")?;
                 }
                 f.write_char('}')
@@ -382,12 +396,12 @@ impl<'de> Visitor<'de> for JsonSeed {
         let mut pairs = Vec::new();
         while let Some(key) = items.next_key_seed(JsonSeed { keys: self.keys + 1 })? {
             let key = match key {
-                Json::Text(text) => text,
-                other => other.to_string(),
+                Json::Text(_) | Json::Signed(_) | Json::Unsigned(_) => key,
+                other => Json::Text(other.to_string()),
             };
             pairs.push((key, items.next_value_seed(self)?));
         }
-        if let [(key, Json::Text(text))] = &pairs[..]
+        if let [(Json::Text(key), Json::Text(text))] = &pairs[..]
             && let Some(bytes) = tagged_bytes(key, text)
         {
             return Ok(Json::Bytes(bytes));
@@ -440,12 +454,12 @@ mod tests {
         assert_refused(f32::NEG_INFINITY, "use null");
         assert_refused(1_u128 << 64, "as a string");
         assert_refused(i128::from(i64::MIN) - 1, "as a string");
-        assert_refused(BTreeMap::from([(1, 2)]), "convert the keys");
+        assert_refused(BTreeMap::from([((1, 1), 2)]), "convert the keys");
         assert_refused(BTreeMap::from([("$bytes", "Af8=")]), "rename the key");
         let extension = Value::from_msgpack([0xd4, 1, 2]);
         assert_refused(extension, "use bytes");
-        let integer_keys = Value::from_msgpack([0x81, 1, 2]);
-        assert_refused(integer_keys, "convert the keys");
+        let boolean_keys = Value::from_msgpack([0x81, 0xc3, 2]);
+        assert_refused(boolean_keys, "convert the keys");
     }
 
     #[test]

@@ -39,7 +39,9 @@ impl KeyIds {
 
     fn of_member(core: &Core, now: Instant, peer: PeerAddr) -> KeyIds {
         let value = core.map(peer).and_then(|map| map.get(KEYRING_KEY)?.readable(now));
-        value.and_then(|value| value.decode().ok()).unwrap_or_default()
+        value
+            .and_then(|value| crate::msgpack::read_all(value.as_msgpack()).ok())
+            .unwrap_or_default()
     }
 
     /// The key used for sending, or `None` if the member sends plaintext.
