@@ -21,6 +21,7 @@ const HOUR = 3600_000;
 // A shared key whose time is further ahead than this points to a wrong clock.
 const MAX_CLOCK_SKEW = 600_000;
 const MANY = 60;
+const SHORT_VALUE = 40;
 const CONTROLS = ['filter', 'offers', 'state', 'keys', 'shared'];
 
 let state = null;
@@ -143,10 +144,26 @@ function memberItem(peer) {
   return item;
 }
 
+// The keys whose values are shown in full. Rows are replaced as they age, so they can't keep this.
+const expanded = new Set();
+
+// A long value takes one line until it is clicked.
+function valueCell({ key, value }) {
+  if (value.length <= SHORT_VALUE && !value.includes('\n')) return element('td', value);
+  const details = element('details');
+  details.dataset.key = key;
+  details.open = expanded.has(key);
+  details.append(element('summary', value));
+  details.addEventListener('toggle', () => details.open ? expanded.add(key) : expanded.delete(key));
+  const cell = element('td');
+  cell.append(details);
+  return cell;
+}
+
 function entryRow(key, entry) {
   const row = element('tr');
   const expires = entry.ttl_ms === undefined ? '' : `in ${duration(entry.ttl_ms)}`;
-  row.append(element('td'), element('td', entry.value), element('td', expires));
+  row.append(element('td'), valueCell(entry), element('td', expires));
   row.firstChild.append(key);
   return row;
 }
