@@ -96,7 +96,7 @@ pub struct Config {
     ///
     /// Each node needs its own directory, which is created if necessary. The node fails to start
     /// with [`Error::DataDir`] if the directory is in use, holds another cluster's shared keys or
-    /// contains a damaged file, or if its cluster required encryption and the node has no keyring.
+    /// contains a damaged file, or if its cluster required encryption and the node doesn't.
     ///
     /// Unless the node is bound to a loopback address, this needs a [`Config::cluster`] name of
     /// your own, so that the directory can't carry its keys into another cluster.

@@ -9,6 +9,7 @@ const { setTimeout: sleep } = require('node:timers/promises')
 const { attempt, describe } = require('./calls')
 const { runFor } = require('./context')
 const { GrapevineError, aborted, errorOf, refused, reported } = require('./errors')
+const { isSafeToConnect } = require('./locate')
 const { objectOf } = require('./values')
 const { onAbort, startTimer } = require('./waiting')
 
@@ -370,7 +371,13 @@ class ControlSocket extends Socket {
 
 /** Connects to the control socket of an agent. */
 function connectAgent(control) {
-  const socket = new ControlSocket().connect(control)
+  const socket = new ControlSocket()
+  if (isSafeToConnect(control)) {
+    socket.connect(control)
+  } else {
+    const error = new Error(`the directory of ${control} is missing or not private`)
+    socket.destroy(Object.assign(error, { syscall: 'connect', code: 'ENOENT' }))
+  }
   let problem = new GrapevineError(
     'agent_ended',
     `the Grapevine agent at ${control} has closed the connection`,

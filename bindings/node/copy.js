@@ -22,7 +22,7 @@ class Copy {
     } else if (event === 'copied') {
       this.#keys = this.#incoming
       this.isComplete = true
-    } else if (change === 'removed') {
+    } else if (event === 'change' && change === 'removed') {
       this.#incoming.delete(key)
     } else if (event === 'change') {
       this.#incoming.set(key, { line, expiry: performance.now() + ttl_ms })

@@ -6,7 +6,7 @@ const { inherits } = require('node:util')
 const { refused } = require('./errors')
 const { GossiperAgent, peerName } = require('./gossiper-agent')
 const { Peer } = require('./mirror')
-const { checkKeyOption, checkNoMore } = require('./settings')
+const { checkSecurityOption, checkNoMore } = require('./settings')
 
 const MAX_KEY_BYTES = 256
 const MAX_VALUE_BYTES = 1_000_000
@@ -196,7 +196,7 @@ function checkOptions(options) {
     const advice = `there are: ${OPTIONS.join(', ')}; a key file goes in settings.key_file`
     throw new TypeError(`unknown option ${unknown}; ${advice}`)
   }
-  checkKeyOption(settings ?? {}, 'key_file')
+  checkSecurityOption(settings ?? {}, 'key_file')
   for (const name of ['bind', 'seed', 'set']) {
     if (settings?.[name] === undefined) continue
     throw unsupported(

@@ -84,7 +84,7 @@ declare namespace Gossip {
 
     /** The keys that belong to the whole cluster, rather than to one member. */
     readonly shared: SharedKeys
-    /** Returns a topic for messages of type `T`. Its name must be 1 to 128 bytes long. */
+    /** Returns a topic for messages of type `T`. Its name is 1 to 128 bytes long, without `*`. */
     topic<T = unknown>(name: string): Topic<T>
 
     /**

@@ -4,7 +4,7 @@
 const { accessSync, constants, existsSync, lstatSync, mkdtempSync } = require('node:fs')
 const { connect, isIP } = require('node:net')
 const { tmpdir } = require('node:os')
-const { dirname, join, resolve } = require('node:path')
+const { basename, dirname, join, resolve } = require('node:path')
 
 const DEFAULT_PORT = 9000
 const SERVICE_CONTROL = '/run/grapevine/control.sock'
@@ -25,14 +25,15 @@ function givenControl(control) {
 
 /** The control socket of this user's agent with this gossip port, or undefined if none runs. */
 async function runningControl(port) {
-  const { XDG_RUNTIME_DIR: runtime, TMPDIR } = process.env
+  const { XDG_RUNTIME_DIR: runtime, TMPDIR, HOME } = process.env
   const user = process.getuid()
   // The agent's environment may differ: cron, for example, does not set XDG_RUNTIME_DIR.
   const name = `grapevine-${port}.sock`
   const own = `grapevine-${user}`
   const temporary = [resolve(TMPDIR || '/tmp', own), join(temporaryFolder(join(own, name)), own)]
-  const folders = [`/run/user/${user}`, ...temporary].filter(isPrivate)
-  if (runtime?.startsWith('/')) folders.unshift(runtime)
+  const atHome = HOME?.startsWith('/') ? [join(HOME, own)] : []
+  const folders = [`/run/user/${user}`, ...temporary, ...atHome].filter((it) => isPrivate(it))
+  if (runtime?.startsWith('/') && isPrivate(`${runtime}/.`, 0o002)) folders.unshift(runtime)
   for (const folder of folders) {
     const control = join(folder, name)
     if (await isRunning(control)) return control
@@ -71,11 +72,17 @@ function gossipPort() {
   return port && Number(port) + (bind ? 0 : 1)
 }
 
+/** Another user can create the default directory whenever it is missing, so ask every time. */
+function isSafeToConnect(control) {
+  const folder = dirname(control)
+  return basename(folder) !== `grapevine-${process.getuid()}` || isPrivate(folder)
+}
+
 /** In a directory that is not private, another user could impersonate the agent. */
-function isPrivate(folder) {
+function isPrivate(folder, forbidden = 0o077) {
   try {
     const stats = lstatSync(folder)
-    return stats.isDirectory() && stats.uid === process.getuid() && (stats.mode & 0o077) === 0
+    return stats.isDirectory() && stats.uid === process.getuid() && (stats.mode & forbidden) === 0
   } catch {
     return false
   }
@@ -89,4 +96,11 @@ function isRunning(control) {
   })
 }
 
-module.exports = { defaultControl, findProgram, givenControl, makeFolder, runningControl }
+module.exports = {
+  defaultControl,
+  findProgram,
+  givenControl,
+  isSafeToConnect,
+  makeFolder,
+  runningControl,
+}

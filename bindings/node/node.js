@@ -28,7 +28,7 @@ const { parsePattern } = require('./pattern')
 const { argumentsOf, checkNoMore, environment, findUnknown, normalize } = require('./settings')
 const { SharedKeys, Topic, entryIn } = require('./shared')
 const { ASYNC_DISPOSE, EventQueue, Stream, View } = require('./streams')
-const { Json, callJsonOf, jsonOf, objectOf, parseLine } = require('./values')
+const { Json, callJsonOf, jsonOf, objectOf, parseLine, patternJsonOf } = require('./values')
 const { Deadline, Slots, repeatIfOverloaded } = require('./waiting')
 
 // The agent stops reading from a connection with 256 waiting messages, which would hold up other
@@ -678,7 +678,7 @@ function drainDeadline(options) {
 function contentOf(message, data, custom) {
   try {
     return {
-      message: callJsonOf('the message', message),
+      message: patternJsonOf(message),
       data: callJsonOf('the data', data),
       custom: callJsonOf('the custom option', custom),
     }

@@ -8,7 +8,7 @@ const { currentCall, runFor } = require('./context')
 const { checkOptions, refused } = require('./errors')
 const { Link } = require('./link')
 const { findProgram, givenControl, runningControl } = require('./locate')
-const { checkKeyOption, checkNoMore } = require('./settings')
+const { checkSecurityOption, checkNoMore } = require('./settings')
 const { ASYNC_DISPOSE } = require('./streams')
 const { MAX_WAITING } = require('./waiting')
 
@@ -91,7 +91,7 @@ class Member {
   start(options = {}, done, ...extra) {
     checkNoMore(done && typeof done !== 'function' ? [done] : extra)
     checkOptions(options, [...OPTIONS, ...IGNORED_OPTIONS])
-    checkKeyOption(options, 'key_file')
+    checkSecurityOption(options, 'key_file')
     const { type = 'tcp', model = 'consume' } = options
     if (this.#options)
       throw new Error('start() was already called; use another Seneca instance for another member')

@@ -16,23 +16,24 @@ const DURATIONS = new Set([
 ])
 const BOOLEANS = new Set(['service.prefer_zone'])
 const LISTS = new Set(['seed', 'set', 'pin', 'client'])
+const FOR_SECURITY = ['config', 'key_file', 'keyFile', 'pin', 'http_token_file', 'httpTokenFile']
 // Agent options that aren't settings.
-const FLAGS = new Set(['help', 'version', 'json', 'stdio', 'follow_parent'])
+const FLAGS = new Set(['help', 'version', 'json', 'stdio', 'follow_parent', 'log_shared_writes'])
 // The settings in these groups have a dot in their names, like `service.workers`.
 const GROUP = /^(service|limits|detector)_/
 const NAME = /^((service|limits|detector)\.)?[a-z]+(_[a-z]+)*$/
 const HELP_MS = 10_000
 
 /**
- * Refuses options whose key would get lost, and a key option that is present but empty, which
+ * Refuses options whose key would get lost, and a security option that is present but empty, which
  * usually comes from an unset variable.
  */
-function checkKeyOption(options, name) {
+function checkSecurityOption(options, name) {
   const isInherited = name in options && !Object.keys(options).includes(name)
   if (typeof options.then === 'function' || options instanceof Map || isInherited)
     throw new TypeError('the options must be a plain object; if they are a promise, await it')
   if (name in options && String(options[name] ?? '').trim() === '')
-    throw refused('config', `${name} is empty; set it, or leave it out to run without encryption`)
+    throw refused('config', `${name} is empty; set it, or leave it out to go without it`)
 }
 
 /** Refuses extra arguments, which may be options that were meant to turn encryption on. */
@@ -43,8 +44,7 @@ function checkNoMore(extra) {
 
 /** Returns the settings under their documented names, such as `data_dir` for `dataDir`. */
 function normalize(settings) {
-  checkKeyOption(settings, 'key_file')
-  checkKeyOption(settings, 'keyFile')
+  for (const name of FOR_SECURITY) checkSecurityOption(settings, name)
   const normal = new Map()
   for (const [typed, value] of Object.entries(settings)) {
     if (value === undefined) continue
@@ -57,7 +57,7 @@ function normalize(settings) {
 
 /** Takes the result of `normalize`. */
 function argumentsOf(settings, { presharedKey } = {}) {
-  if (!settings.key_file && !presharedKey && process.env.GRAPEVINE_KEY_FILE) {
+  if (!settings.key_file && !presharedKey && 'GRAPEVINE_KEY_FILE' in process.env) {
     const advice = 'pass its value as key_file, or unset it to run without encryption'
     throw refused('config', `GRAPEVINE_KEY_FILE is set, but this node doesn't read it; ${advice}`)
   }
@@ -140,4 +140,11 @@ function environment() {
   return { RUST_LOG: 'warn', ...Object.fromEntries(kept) }
 }
 
-module.exports = { argumentsOf, checkKeyOption, checkNoMore, environment, findUnknown, normalize }
+module.exports = {
+  argumentsOf,
+  checkNoMore,
+  checkSecurityOption,
+  environment,
+  findUnknown,
+  normalize,
+}

@@ -1,7 +1,7 @@
 'use strict'
 // Converts values to and from JSON. A value either comes back as it went in, or is refused.
 
-const { isUint8Array } = require('node:util').types
+const { isBoxedPrimitive, isUint8Array } = require('node:util').types
 
 const BYTES_KEY = '$bytes'
 // No call or value can be nested this deeply, so this only catches cycles.
@@ -28,10 +28,19 @@ function jsonOf(key, value) {
   return new Writer(`the value of ${key}`).write(value)
 }
 
-/** Like `jsonOf`, for part of a call. As with any arguments, undefined fields count as absent. */
+/** Like `jsonOf`, for part of a call. It follows `JSON.stringify` where that loses no content. */
 function callJsonOf(what, value) {
   if (value === undefined || value === null) return undefined
-  return new Json(new Writer(what, { omitsUndefined: true }).write(value))
+  return new Json(new Writer(what, { isCall: true }).write(value))
+}
+
+/** A key without a value stays in the pattern as null, or else the call's data could fill it in. */
+function patternJsonOf(pattern) {
+  if (typeof pattern !== 'object' || pattern === null) return callJsonOf('the message', pattern)
+  // A getter of a class would be left out, too.
+  if (!isPlain(pattern)) throw new TypeError('a pattern must be a string or a plain object')
+  const kept = ([key, value]) => [key, key.endsWith('$') ? value : (simplified(value) ?? null)]
+  return callJsonOf('the message', Object.fromEntries(Object.entries(pattern).map(kept)))
 }
 
 /** Writes an object. Fields that aren't `Json` yet follow the rules of `JSON.stringify`. */
@@ -70,15 +79,16 @@ function parseLine(line) {
 
 class Writer {
   #what
-  #omitsUndefined
+  #isCall
 
-  constructor(what, { omitsUndefined = false } = {}) {
+  constructor(what, { isCall = false } = {}) {
     this.#what = what
-    this.#omitsUndefined = omitsUndefined
+    this.#isCall = isCall
   }
 
   write(value, depth = 0) {
     if (depth > MAX_DEPTH) this.#refuse('it is nested too deeply, or contains itself; flatten it')
+    if (this.#isCall) value = simplified(value) ?? null
     switch (typeof value) {
       case 'boolean':
         return String(value)
@@ -113,7 +123,7 @@ class Writer {
 
   #bigint(integer) {
     if (!fits64Bits(integer)) this.#refuse("a BigInt doesn't fit in 64 bits; write it as a string")
-    if (Number.isSafeInteger(Number(integer))) {
+    if (Number.isSafeInteger(Number(integer)) && !this.#isCall) {
       this.#refuse('a BigInt below 2^53 would come back as a number; use Number() or String()')
     }
     return String(integer)
@@ -124,15 +134,13 @@ class Writer {
       return `[${Array.from(object, (item) => this.write(item, depth)).join(',')}]`
     }
     if (isUint8Array(object)) return `{"${BYTES_KEY}":"${Buffer.from(object).toString('base64')}"}`
-    // Jest and `node:vm` have an `Object.prototype` of their own.
-    const prototype = Object.getPrototypeOf(object)
-    if (prototype !== null && Object.getPrototypeOf(prototype) !== null) {
-      const name = prototype.constructor?.name || 'a class'
+    if (!(this.#isCall ? isRecord(object) : isPlain(object))) {
+      const name = object.constructor?.name || 'a class'
       const how = CONVERSIONS.get(name) ?? 'to a plain object, an array, a string or a Buffer'
       this.#refuse(`an instance of ${name} would come back as something else; convert it ${how}`)
     }
     let entries = Object.entries(object)
-    if (this.#omitsUndefined) entries = entries.filter(([, item]) => item !== undefined)
+    if (this.#isCall) entries = entries.filter(([, item]) => item !== undefined)
     if (entries.length === 1 && bytesOf(Object.fromEntries(entries))) {
       const problem = `an object with only the key ${BYTES_KEY} would be read as bytes`
       this.#refuse(`${problem}; pass a Buffer, or rename the key`)
@@ -144,6 +152,24 @@ class Writer {
   #refuse(problem) {
     throw new TypeError(`${this.#what} cannot be sent: ${problem}`)
   }
+}
+
+/** Applies `toJSON`, as for a `Date`, and unwraps a boxed primitive. */
+function simplified(value) {
+  if (typeof value?.toJSON === 'function' && !isUint8Array(value)) return value.toJSON()
+  return isBoxedPrimitive(value) ? value.valueOf() : value
+}
+
+function isPlain(object) {
+  // Jest and `node:vm` have an `Object.prototype` of their own.
+  const prototype = Object.getPrototypeOf(object)
+  return prototype === null || Object.getPrototypeOf(prototype) === null
+}
+
+/** Whether a value's content is in its own fields, unlike that of a `Map` or an `Error`. */
+function isRecord(value) {
+  const isObject = Object.prototype.toString.call(value) === '[object Object]'
+  return isObject && (isPlain(value) || Object.keys(value).length > 0)
 }
 
 /** The bytes that an object stands for, if any. */
@@ -177,4 +203,4 @@ function replaceUnsafeIntegers(json, replace) {
   })
 }
 
-module.exports = { Json, callJsonOf, jsonOf, objectOf, parseLine }
+module.exports = { Json, callJsonOf, jsonOf, objectOf, parseLine, patternJsonOf }

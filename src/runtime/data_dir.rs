@@ -112,8 +112,14 @@ fn create(path: &Path) -> io::Result<()> {
 }
 
 fn lock(path: &Path) -> Result<File, TryLockError> {
+    // Unlike `create`, this never follows a link.
+    let created = private_file().create_new(true).open(path);
+    if fs::symlink_metadata(path).is_err() {
+        created.map_err(TryLockError::Error)?;
+    }
+    check_file(path).map_err(TryLockError::Error)?;
     // NFS only locks files that are open for writing, which a read-only disk doesn't allow.
-    let opened = private_file().read(true).create(true).open(path);
+    let opened = private_file().read(true).open(path);
     let file = opened.or_else(|error| File::open(path).map_err(|_| TryLockError::Error(error)))?;
     file.try_lock()?;
     Ok(file)
@@ -122,15 +128,39 @@ fn lock(path: &Path) -> Result<File, TryLockError> {
 fn read(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     /// Room for tombstones and peers, however low the limits are.
     const SLACK_BYTES: u64 = 256 << 20;
-    // Check before opening it, because opening a pipe blocks.
+    if check_file(path)?.len() > max_bytes + SLACK_BYTES {
+        return Err(io::Error::other("it exceeds `limits.total_bytes`; raise that limit"));
+    }
+    fs::read(path)
+}
+
+/// Call this before you open a file, because opening a pipe blocks.
+fn check_file(path: &Path) -> io::Result<fs::Metadata> {
+    #[cfg(unix)]
+    check_not_planted(path).and_then(|()| check_not_planted(&path.canonicalize()?))?;
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() {
         return Err(io::Error::other("it is not a regular file; move it away"));
     }
-    if metadata.len() > max_bytes + SLACK_BYTES {
-        return Err(io::Error::other("it exceeds `limits.total_bytes`; raise that limit"));
+    Ok(metadata)
+}
+
+/// Refuses a path if another user owns a part of it that anyone could have created. Neither is
+/// suspicious by itself: containers often get volumes that are open to all, or have another owner.
+#[cfg(unix)]
+fn check_not_planted(path: &Path) -> io::Result<()> {
+    let trusted = [0, rustix::process::geteuid().as_raw()];
+    for (part, parent) in path.ancestors().zip(path.ancestors().skip(1)) {
+        let is_foreign = !trusted.contains(&fs::symlink_metadata(part)?.uid());
+        if is_foreign && fs::metadata(parent)?.mode() & 0o002 != 0 {
+            return Err(io::Error::other(format!(
+                "{} belongs to another user, and anyone could have put it there; use a private \
+                 directory, or `chown` it if you trust it",
+                part.display()
+            )));
+        }
     }
-    fs::read(path)
+    Ok(())
 }
 
 fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {

@@ -35,7 +35,7 @@ for (const [kind, open] of Object.entries(KINDS)) {
       assert.deepEqual(await node.act('cmd:whoami', body, { custom }), custom)
       await assert.rejects(node.act('cmd:login', body), { code: 'act_not_found' })
       const hidden = { toJSON: () => body }
-      await assert.rejects(node.act('cmd:login', hidden), { code: 'invalid_message' })
+      await assert.rejects(node.act('cmd:login', hidden), { code: 'act_not_found' })
     })
 
     test('lists services, and withdraws one pattern once its calls are answered', async (t) => {
@@ -188,7 +188,7 @@ for (const [kind, open] of Object.entries(KINDS)) {
         message: long,
         details,
       }))
-      const results = [{ big: 1n }, circle, [long], fail, 'text', { toJSON: () => assert.fail() }]
+      const results = [{ big: NaN }, circle, [long], fail, 'text', { toJSON: () => assert.fail() }]
       await node.serve('cmd:odd', ({ n }) => Promise.reject(odd[n]))
       await node.serve('cmd:coded', ({ n }) => Promise.reject(coded[n]))
       await node.serve('cmd:result', ({ n }) => results[n])

@@ -46,15 +46,18 @@ test('types survive an agent restart', async (t) => {
 
 test('what would come back changed is refused', async (t) => {
   const node = await start(t)
-  const refusals = [
+  const onlyInValues = [
     [new Date(), /toISOString/],
+    [new Array(1), /undefined/],
+    [1n, /Number\(\)/],
+  ]
+  const refusals = [
+    ...onlyInValues,
     [new Map(), /fromEntries/],
     [new (class Point {})(), /Point.*plain object/],
     [new Float32Array(1), /Buffer/],
-    [new Array(1), /undefined/],
     [() => {}, /function/],
     [NaN, /use null/],
-    [1n, /Number\(\)/],
     [2n ** 64n, /as a string/],
     ['\ud83d', /toWellFormed/],
     [{ $bytes: 'AP8=' }, /rename the key/],
@@ -66,10 +69,32 @@ test('what would come back changed is refused', async (t) => {
     await assert.rejects(node.topic('t').publish({ value }), message)
     await assert.rejects(node.members({ withValues: { value } }), message)
     await assert.rejects(start(t, { set: { value } }), { code: 'config', message })
+    if (n < onlyInValues.length) continue
     await assert.rejects(node.act('cmd:result', { value }), { code: 'invalid_message', message })
     await assert.rejects(node.act('cmd:result', { n }), { code: 'result_not_objarr', message })
   }
   await assert.rejects(node.set('k', { a: undefined }), /undefined/)
+})
+
+test('calls follow JSON where that loses nothing', async (t) => {
+  const node = await start(t)
+  const row = new (class Row {
+    at = new Date(0)
+    items = [undefined, 1n]
+  })()
+  const json = { at: '1970-01-01T00:00:00.000Z', items: [null, 1] }
+  await node.serve('cmd:echo', (message) => [message.row, row])
+  assert.deepEqual(await node.act('cmd:echo', { row }), [json, json])
+})
+
+test('data cannot fill in a key that the pattern leaves undefined', async (t) => {
+  const node = await start(t)
+  await node.serve('cmd:who', ({ user }) => [user])
+  const pattern = { cmd: 'who', user: undefined, timeout$: undefined }
+  assert.deepEqual(await node.act(pattern, { user: 'admin' }), [null])
+  await assert.rejects(node.act(Object.assign(Object.create(pattern), { cmd: 'who' })), /plain/)
+  for (const pin of [undefined, '', []])
+    await assert.rejects(start(t, { listen: '127.0.0.1:0', pin }), /pin is empty/)
 })
 
 test('a Gossiper converts values as the original package does', async (t) => {

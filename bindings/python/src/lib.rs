@@ -24,7 +24,7 @@ use grapevine_embed::settings::Setting;
 use log::LevelFilter;
 use pyo3::prelude::*;
 
-use convert::{Problem, Result, untagged};
+use convert::{Result, untagged};
 use member::Member;
 use source::{Kind, Source};
 use task::{Completions, Descriptor, Task};
@@ -53,8 +53,13 @@ fn take_log(debug: bool) -> Result<Source> {
 }
 
 #[pyfunction]
-fn default_control() -> Result<PathBuf> {
-    grapevine_cli::find_control_socket().map_err(|text| Problem::new("config", text))
+fn default_control() -> PathBuf {
+    grapevine_cli::find_control_socket()
+}
+
+#[pyfunction]
+fn check_control(path: PathBuf) -> std::io::Result<()> {
+    grapevine_cli::check_control(&path)
 }
 
 /// Runs the `grapevine` CLI.
@@ -67,7 +72,7 @@ fn main(py: Python<'_>, words: Vec<OsString>) -> u8 {
 mod _native {
     #[pymodule_export]
     use super::{
-        Completions, Descriptor, Member, Source, Task, default_control, directives, main, settings,
-        take_log, untagged,
+        Completions, Descriptor, Member, Source, Task, check_control, default_control, directives,
+        main, settings, take_log, untagged,
     };
 }

@@ -41,7 +41,6 @@ def test_what_would_come_back_changed_is_refused(node):
         lambda value: node.set("k", value),
         lambda value: node.shared.set("k", [value]),
         lambda value: node.topic("t").publish(value),
-        lambda value: node.act("cmd:echo", {"v": value}),
         lambda value: node.members(with_values={"k": value}),
         lambda value: Node(set={"k": value}),
     ]
@@ -61,6 +60,15 @@ def test_what_would_come_back_changed_is_refused(node):
         for write in writes:
             with pytest.raises((TypeError, ValueError), match=advice):
                 write(value)
+
+
+def test_calls_follow_json_where_that_loses_nothing(node):
+    value = {1: (http.HTTPStatus.OK, 2), None: 3}
+    node.serve("cmd:echo", lambda call: (call.message["v"], value))
+    assert node.act("cmd:echo", {"v": value}) == [{"1": [200, 2], "null": 3}] * 2
+    for lossy in {1}, {1: 1, "1": 2}, float("nan"), 2**64, "\ud83d", {"$bytes": "AP8="}:
+        with pytest.raises((TypeError, ValueError)):
+            node.act("cmd:echo", {"v": lossy})
 
 
 def test_encoder_converts_other_types(agent):

@@ -403,8 +403,7 @@ pub enum Command {
     Shared(SharedCommand),
     /// Publish a message to every current subscriber of a topic.
     Publish {
-        /// The topic name, 1 to 128 bytes long.
-        #[arg(value_parser = topic)]
+        /// The topic name, 1 to 128 bytes long, without `*`.
         topic: String,
         #[command(flatten)]
         value: ValueArgs,
@@ -416,8 +415,7 @@ pub enum Command {
     /// Missed messages are reported on standard error, or as separate lines with --json. If the
     /// agent stops, the command waits for it to restart.
     Subscribe {
-        /// The topic name, 1 to 128 bytes long.
-        #[arg(value_parser = topic)]
+        /// The topic name, 1 to 128 bytes long, without `*`.
         topic: String,
         #[command(flatten)]
         client: ClientArgs,
@@ -585,13 +583,6 @@ fn prefix(text: &str) -> Result<String, String> {
     }
     let start = text.split('*').next().unwrap_or_default();
     Err(format!("wildcards aren't supported; use the prefix '{}'", start.escape_debug()))
-}
-
-fn topic(text: &str) -> Result<String, &'static str> {
-    if text.contains('*') {
-        return Err("wildcards aren't supported; use the exact name of one topic");
-    }
-    Ok(text.to_owned())
 }
 
 /// Refuses an empty command, which would always succeed.
@@ -766,6 +757,10 @@ pub struct AgentArgs {
     /// The log level: off, error, warn, info, debug or trace [default: RUST_LOG, or info].
     #[arg(long, env = "GRAPEVINE_LOG", value_name = "LEVEL", value_parser = level)]
     pub log: Option<LevelFilter>,
+    /// Log which shared keys this agent's clients change or delete, without values, at the level
+    /// `info`. After a burst of 100, the limit for each kind of write is one a second.
+    #[arg(long, env = "GRAPEVINE_LOG_SHARED_WRITES", value_parser = FalseyValueParser::new())]
+    pub log_shared_writes: bool,
     /// How long to wait for peers to acknowledge the leave, up to 1h [default: one interval,
     /// clamped to between 5s and 30s]. Before leaving, the agent gives calls in progress 3s to
     /// finish, or this long if you set a longer time.

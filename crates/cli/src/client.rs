@@ -38,11 +38,8 @@ pub struct Client {
 impl Client {
     /// Connects to the agent with this control socket, or with the default one.
     pub fn connect(control: Option<&Path>) -> Result<Client, Failure> {
-        let path = match control {
-            Some(path) => path.to_owned(),
-            None => place::find_control_socket().map_err(Failure::Failed)?,
-        };
-        let stream = UnixStream::connect(&path).map_err(|error| cannot_connect(&path, &error))?;
+        let path = control.map_or_else(place::find_control_socket, Path::to_owned);
+        let stream = place::connect(&path).map_err(|error| cannot_connect(&path, &error))?;
         let failed = |error: io::Error| {
             Failure::Failed(format!("cannot talk to the agent at {}: {error}", path.display()))
         };
@@ -80,9 +77,14 @@ impl Client {
     /// Like `exchange`, for a request that is already a line.
     pub fn exchange_text(&mut self, text: &str) -> Result<Map<String, Value>, Failure> {
         self.send(text)?;
-        let mut reply = self.line()?.ok_or_else(|| self.gone())?;
-        reply.shift_remove("id");
-        Ok(reply)
+        loop {
+            let mut reply = self.line()?.ok_or_else(|| self.gone())?;
+            // A later agent may send events that nobody has asked for.
+            if !reply.contains_key("event") {
+                reply.shift_remove("id");
+                return Ok(reply);
+            }
+        }
     }
 
     /// Sends a line without waiting for the reply.

@@ -45,7 +45,7 @@ use clap::CommandFactory;
 
 use args::{Args, Command};
 use failure::Failure;
-pub use place::find_control_socket;
+pub use place::{check_control, find_control_socket};
 
 /// How long an exiting agent waits for its log to be written.
 const FLUSH_TIME: Duration = Duration::from_secs(1);

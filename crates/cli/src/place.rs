@@ -1,7 +1,7 @@
 //! The default path of the control socket.
 
 use std::fs::{self, DirBuilder};
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::os::unix::net::UnixStream;
@@ -14,34 +14,39 @@ use rustix::fs::{Access, access};
 const MAX_PATH_BYTES: usize = 103;
 
 /// The control socket of an agent with this gossip port, or with the default one. It passes over
-/// directories that can't hold it, such as another user's `XDG_RUNTIME_DIR` after `su`.
+/// directories that can't hold it or that belong to another user, as `XDG_RUNTIME_DIR` does after
+/// `su`.
 pub fn default_control(port: Option<u16>) -> PathBuf {
     let name = socket_name(port);
     let is_writable = |folder: &PathBuf| access(folder, Access::WRITE_OK | Access::EXEC_OK).is_ok();
     let runtime = runtime_folder().filter(is_writable);
     let temporary = Some(std::env::temp_dir()).filter(is_writable).map(own_folder_in);
-    let mut paths = runtime.into_iter().chain(temporary).map(|folder| folder.join(&name));
+    // Once the agent has had to move there, it stays, because its clients do.
+    let home = folder_at_home().filter(|folder| check_control(&folder.join(&name)).is_ok());
+    let mut paths =
+        runtime.into_iter().chain(home).chain(temporary).map(|folder| folder.join(&name));
     let usable = paths.find(|path| path.as_os_str().len() <= MAX_PATH_BYTES);
-    usable.unwrap_or_else(|| own_folder_in("/tmp").join(&name))
+    let path = usable.unwrap_or_else(|| own_folder_in("/tmp").join(&name));
+    let is_taken = check_control(&path).is_err_and(|error| error.kind() != ErrorKind::NotFound);
+    folder_at_home().filter(|_| is_taken).map_or(path, |folder| folder.join(&name))
 }
 
-/// Returns the control socket that a client uses unless it is given one. Fails if the socket could
-/// belong to another user's process.
-pub fn find_control_socket() -> Result<PathBuf, String> {
+/// Returns the control socket that a client uses unless it is given one.
+pub fn find_control_socket() -> PathBuf {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     if let Some(path) = variable("GRAPEVINE_CONTROL") {
-        return Ok(path.into());
+        return path.into();
     }
     let text = |name| variable(name)?.into_string().ok();
     let port = gossip_port(text("GRAPEVINE_BIND").as_deref(), text("GRAPEVINE_LISTEN").as_deref());
-    let mut path = running_control(port);
-    if port.is_none() {
-        path = or_of_the_service(path, Path::new(SERVICE_CONTROL));
-    }
-    if path != Path::new(SERVICE_CONTROL) {
-        check_default(&path)?;
-    }
-    Ok(path)
+    let path = running_control(port);
+    if port.is_none() { or_of_the_service(path, Path::new(SERVICE_CONTROL)) } else { path }
+}
+
+/// Connects to a control socket, unless another user could be standing in for the agent.
+pub fn connect(control: &Path) -> io::Result<UnixStream> {
+    check_control(control)?;
+    UnixStream::connect(control)
 }
 
 /// Returns the control socket of this user's running agent. Its environment may differ: cron, for
@@ -49,10 +54,9 @@ pub fn find_control_socket() -> Result<PathBuf, String> {
 fn running_control(port: Option<u16>) -> PathBuf {
     let of_session = Path::new("/run/user").join(user().to_string());
     let others = [of_session, own_folder_in(std::env::temp_dir())];
-    let mut paths =
-        runtime_folder().into_iter().chain(others).map(|folder| folder.join(socket_name(port)));
-    let running =
-        paths.find(|path| check_default(path).is_ok() && UnixStream::connect(path).is_ok());
+    let folders = runtime_folder().into_iter().chain(others).chain(folder_at_home());
+    let mut paths = folders.map(|folder| folder.join(socket_name(port)));
+    let running = paths.find(|path| connect(path).is_ok());
     running.unwrap_or_else(|| default_control(port))
 }
 
@@ -82,7 +86,7 @@ fn or_of_the_service(own: PathBuf, service: &Path) -> PathBuf {
     // This user may not have access to the directory, in which case the error will say so.
     let is_running = service.parent().is_some_and(Path::exists);
     // An agent that was killed leaves its socket behind.
-    if is_running && UnixStream::connect(&own).is_err() { service.to_owned() } else { own }
+    if is_running && connect(&own).is_err() { service.to_owned() } else { own }
 }
 
 /// Returns the gossip port of an agent with these addresses. 0 stands for any free port, and `None`
@@ -115,7 +119,15 @@ fn own_folder_in(temporary: impl AsRef<Path>) -> PathBuf {
 
 /// The directory that the system provides for this user's sockets, if there is one.
 fn runtime_folder() -> Option<PathBuf> {
-    std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|folder| folder.is_absolute())
+    let folder = PathBuf::from(std::env::var_os("XDG_RUNTIME_DIR")?);
+    let metadata = fs::metadata(&folder).ok()?;
+    let is_own = metadata.uid() == user() && metadata.mode() & 0o002 == 0;
+    (folder.is_absolute() && is_own).then_some(folder)
+}
+
+/// The directory to use if another user has taken the one in the temporary directory.
+fn folder_at_home() -> Option<PathBuf> {
+    std::env::var_os("HOME").map(own_folder_in).filter(|folder| folder.is_absolute())
 }
 
 /// Creates the directory for a default control socket.
@@ -131,36 +143,46 @@ pub fn prepare_default(control: &Path) -> Result<(), String> {
             _ => {}
         }
     }
-    check_default(control)
+    check_control(control).map_err(|error| error.to_string())
 }
 
-/// Checks that only this user can access the default control socket's directory. Under a shared
-/// temporary directory, another user could have created it first.
-fn check_default(control: &Path) -> Result<(), String> {
-    let Some(folder) =
-        control.parent().filter(|folder| runtime_folder().as_deref() != Some(*folder))
-    else {
+/// Checks that a socket's directory exists and is private, if it is this user's default one.
+/// Another user can create that directory whenever it is missing, so check before every connection.
+pub fn check_control(control: &Path) -> io::Result<()> {
+    let Some(folder) = control.parent().filter(|folder| folder.ends_with(own_folder_in(""))) else {
         return Ok(());
     };
-    match fs::symlink_metadata(folder) {
-        Ok(is) if is.is_dir() && is.uid() == user() && is.mode() & 0o077 == 0 => Ok(()),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Ok(_) => Err(format!(
-            "the directory {} is not private; set --control to another path",
-            folder.display()
-        )),
-        Err(error) => Err(format!(
-            "cannot check the directory {}: {error}; set --control to another path",
-            folder.display()
-        )),
+    let metadata = fs::symlink_metadata(folder)?;
+    if metadata.is_dir() && metadata.uid() == user() && metadata.mode() & 0o077 == 0 {
+        return Ok(());
     }
+    Err(io::Error::other(format!(
+        "the directory {} is not private; set --control to another path",
+        folder.display()
+    )))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
     use std::os::unix::net::UnixListener;
 
     use super::*;
+
+    #[test]
+    fn default_directory_has_to_be_private_at_every_connection() {
+        let temporary = tempfile::tempdir().unwrap();
+        let folder = own_folder_in(temporary.path());
+        let control = folder.join("s");
+        assert!(check_control(&control).is_err());
+        prepare_default(&control).unwrap();
+        let _agent = UnixListener::bind(&control).unwrap();
+        assert!(connect(&control).is_ok());
+        fs::set_permissions(&folder, PermissionsExt::from_mode(0o777)).unwrap();
+        assert!(connect(&control).is_err());
+        let service = temporary.path().join("service");
+        assert_eq!(or_of_the_service(control, &service), service);
+    }
 
     #[test]
     fn service_is_the_default_only_for_users_without_an_agent() {

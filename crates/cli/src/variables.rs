@@ -6,9 +6,11 @@ use crate::args::Args;
 use crate::failure::Failure;
 
 const PREFIX: &str = "GRAPEVINE_";
+/// Other variables count as unset if they are empty, but these could leave the agent open.
+const FOR_SECURITY: [&str; 4] = ["CONFIG", "KEY_FILE", "PIN", "HTTP_TOKEN_FILE"];
 
-/// Refuses unknown variables that seem to ask for encryption, and warns about those that resemble
-/// another setting.
+/// Refuses empty security settings and unknown variables that seem to ask for encryption, and warns
+/// about those that resemble another setting.
 ///
 /// Other unknown variables are fine. Kubernetes, for example, sets `GRAPEVINE_PORT` and
 /// `GRAPEVINE_SERVICE_HOST` if there is a service named `grapevine`.
@@ -18,9 +20,14 @@ pub fn check() -> Result<(), Failure> {
         let Some(name) = variable.to_str().and_then(|name| name.strip_prefix(PREFIX)) else {
             continue;
         };
+        if value.is_empty() && FOR_SECURITY.contains(&name) {
+            return Err(Failure::Usage(format!(
+                "{PREFIX}{name} is empty; give it a value, or unset it to run without it"
+            )));
+        }
         // An agent sets `GRAPEVINE_EVENT` for its commands, which may start another agent.
         let is_known = name == "EVENT" || known.iter().any(|known| known == name);
-        if is_known || value.is_empty() {
+        if is_known {
             continue;
         }
         if suggests_encryption(name) {
@@ -30,7 +37,7 @@ pub fn check() -> Result<(), Failure> {
         }
         let similar = known.iter().filter(|known| resembles(name, known));
         let suggestions: Vec<String> = similar.map(|known| format!("{PREFIX}{known}")).collect();
-        if !suggestions.is_empty() {
+        if !suggestions.is_empty() && !value.is_empty() {
             log::warn!(
                 "ignoring the unknown variable {PREFIX}{name}; did you mean {}?",
                 suggestions.join(" or ")

@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use grapevine::support::is_key;
 use grapevine::{Error, Stats, Value};
-use grapevine_service::json::{parse_typed, parse_value};
+use grapevine_service::json::{parse, parse_typed, parse_value};
 use grapevine_service::{Service, ServiceStats};
 use serde::Serialize;
 
@@ -21,9 +21,31 @@ pub fn value_from_json(text: &str) -> Result<Value, Error> {
 /// `1.10` and `1234e56` are strings; see [`parse_typed`].
 ///
 /// # Errors
-/// Returns [`Error::Encode`] if the text is JSON that [`value_from_json`] refuses.
+/// Returns [`Error::Encode`] if the text is a broken JSON object or list, or JSON that
+/// [`value_from_json`] refuses.
 pub fn value_from_text(text: &str) -> Result<Value, Error> {
-    if parse_typed(text) == text { Value::encode(text) } else { value_from_json(text) }
+    match parse(text) {
+        Err(error) if starts_like_json(text) => Err(Error::Encode(format!(
+            "it looks like JSON, but is invalid ({error}); fix it, or to store this text, use the \
+             CLI's --raw or write it as a JSON string"
+        ))),
+        _ if parse_typed(text) == text => Value::encode(text),
+        _ => value_from_json(text),
+    }
+}
+
+/// Tells an object or a list from other text in brackets, such as `[::1]:80`, an INI file or
+/// `{name}`. The shell may have removed its quotes.
+fn starts_like_json(text: &str) -> bool {
+    let text = text.trim_start_matches('\u{feff}').trim_start();
+    let inside = text.trim_start_matches(|c: char| c == '[' || c.is_whitespace());
+    let inside = inside.split([']', '}']).next().unwrap_or_default();
+    let is_template = text.starts_with("{{") || text.starts_with("{%");
+    match text.chars().next() {
+        Some('{') => !is_template && inside.contains([':', '"']),
+        Some('[') => inside.starts_with(['"', '\'', '{']) || inside.contains(','),
+        _ => false,
+    }
 }
 
 /// Reads `KEY=VALUE` with [`value_from_text`], or `KEY:=JSON` with [`value_from_json`].
@@ -59,4 +81,19 @@ pub fn all_stats(service: &Service) -> impl Serialize + use<> {
         service: ServiceStats,
     }
     All { node: service.node().stats(), service: service.stats() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn broken_json_is_refused_but_other_brackets_are_text() {
+        for text in [r#"{"a": 5,}"#, "{a: 5}", " {\n'a': 5}", r#"{"a""#, "[1, 2,]", r#"[["a"]"#] {
+            assert!(value_from_text(text).unwrap_err().to_string().contains("--raw"), "{text}");
+        }
+        for text in ["[::1]:80,[::2]:80", "[a \"b\"]\nc = 1, 2", "[[bin]]", "{a}: b", "{{a:b}}"] {
+            assert_eq!(value_from_text(text).unwrap().as_str(), Some(text));
+        }
+    }
 }

@@ -198,13 +198,13 @@ impl Settings {
     /// The defaults for a node inside an application. If `GRAPEVINE_KEY_FILE` is set, its operator
     /// expects encryption, so [`start`](Settings::start) then insists on keys.
     pub fn for_application() -> Settings {
-        let needs_keys = std::env::var_os("GRAPEVINE_KEY_FILE").is_some_and(|it| !it.is_empty());
+        let needs_keys = std::env::var_os("GRAPEVINE_KEY_FILE").is_some();
         Settings { needs_keys, ..Settings::default() }
     }
 
     /// Changes a setting, or appends to it if it is a list. An empty `text` is ignored, because
-    /// environment variables are often set without a value. An empty `key_file` is an error,
-    /// because it would turn encryption off.
+    /// environment variables are often set without a value. An empty `key_file` or `pin` is an
+    /// error, because it would turn a protection off.
     ///
     /// # Errors
     /// Returns [`Error::UnknownSetting`] if there is no such setting, or [`Error::Config`] if
@@ -212,11 +212,12 @@ impl Settings {
     pub fn set(&mut self, name: &str, text: &str) -> Result<(), Error> {
         let setting = Setting::named(name)?;
         if text.trim().is_empty() {
-            if setting.name == "key_file" {
-                let problem = "it is empty; give a path, or leave it out to run without encryption";
-                return Err(Error::Config { setting: setting.name, problem: problem.to_owned() });
-            }
-            return Ok(());
+            let problem = match setting.name {
+                "key_file" => "it is empty; give a path, or leave it out to run without encryption",
+                "pin" => "it is empty; give a pattern, or leave it out to allow every action",
+                _ => return Ok(()),
+            };
+            return Err(Error::Config { setting: setting.name, problem: problem.to_owned() });
         }
         let text = match setting.name {
             "bind" => &with_port(text.trim(), DEFAULT_PORT),

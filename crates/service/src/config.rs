@@ -139,6 +139,10 @@ impl ServiceConfig {
                 "there is no address to accept calls on; set `listen` as well".to_owned(),
             ));
         }
+        if self.pins.iter().any(|pin| pin.pairs().next().is_none()) {
+            let problem = "it is empty; give a pattern, or leave it out to allow every action";
+            return Err(Error::Config { setting: "pin", problem: problem.to_owned() });
+        }
         if self.listen.is_none() && self.listen_plain.is_none() && !self.pins.is_empty() {
             return Err(config(
                 "pin",

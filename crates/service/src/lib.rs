@@ -101,3 +101,8 @@ pub use stats::{Latency, ProviderStats, ServiceStats};
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/guide/SERVICES.md")]
 struct Guide;
+
+/// Compiles the programs in the README.
+#[cfg(doctest)]
+#[doc = include_str!("../../../README.md")]
+struct Readme;

@@ -58,9 +58,7 @@ impl CallMessage {
         let directives = Directives::parse(&pattern)?;
         let mut pattern_keys = None;
         if !data.is_empty() {
-            let pairs =
-                pattern.iter().filter(|(key, value)| !key.ends_with('$') && !value.is_null());
-            let keys = pairs.map(|(key, _)| key.clone()).collect();
+            let keys = pattern.keys().filter(|key| !key.ends_with('$')).cloned().collect();
             pattern_keys = Some(checked_pattern_keys(keys).map_err(ActError::InvalidMessage)?);
         }
         Ok(CallMessage { pattern, data, pattern_keys, directives })

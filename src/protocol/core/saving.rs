@@ -25,9 +25,9 @@ impl Core {
         let unusable = |problem| Error::DataDir { path: path.clone(), problem };
         let mut peers = saved.peers.as_deref().unwrap_or_default();
         if let Some(rest) = peers.strip_prefix(ENCRYPTION_REQUIRED) {
-            if self.cx.seal.sends_plain() {
+            if self.cx.seal.takes_plain() {
                 return Err(unusable(format!(
-                    "its cluster required encryption, but this node would not encrypt, so anyone \
+                    "its cluster required encryption, but this node would not, so anyone \
                      could read and change the shared keys; set `key_file` to a file that says \
                      `encryption require`, or delete the file `{PEERS}` to run without encryption"
                 )));

@@ -26,10 +26,6 @@ impl Seal {
         self.keys.as_ref().map_or(NO_KEY, Keys::key_id)
     }
 
-    pub(crate) fn sends_plain(&self) -> bool {
-        self.key_id() == NO_KEY
-    }
-
     /// Whether plaintext datagrams are accepted.
     pub fn takes_plain(&self) -> bool {
         self.keys.as_ref().is_none_or(Keys::takes_plain)

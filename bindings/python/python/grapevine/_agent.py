@@ -247,7 +247,11 @@ class EventFeed(Feed):
             self._put(event)
 
 
-class MessageFeed(EventFeed):
+class MessageFeed(Feed):
+    def _receive(self, event: Any, connection: Connection) -> None:
+        if event["event"] in ("message", "missed"):
+            self._put(event)
+
     def report_outage(self) -> None:
         missed = {"event": "missed", "count": 0}
         with self._changed:
@@ -261,6 +265,8 @@ class ChangeFeed(Feed):
         super().__init__(agent, request, is_deferred)
 
     def _receive(self, event: Any, connection: Connection) -> None:
+        if event["event"] != "change":
+            return
         # A shared key has no peer.
         place = event.get("peer"), event["key"]
         if event["change"] == "removed":
@@ -322,6 +328,8 @@ class CallFeed(Feed):
         return () if self._is_withdrawn else [self._request]
 
     def _receive(self, event: Any, connection: Connection) -> None:
+        if event["event"] != "call":
+            return
         ticket = Ticket(connection, event["call"], event["deadline_ms"] / 1000)
         event["ticket"] = ticket
         if len(self._unanswered) >= WAITING:
@@ -380,7 +388,7 @@ class Agent:
     def locate(self) -> str:
         """Returns the control socket. An agent that starts late may use any default location."""
         if self._is_searching:
-            with contextlib.suppress(Error, OSError):
+            with contextlib.suppress(OSError):
                 self._control = os.path.abspath(_native.default_control())
         return self._control
 
@@ -623,11 +631,14 @@ class Agent:
         link = self._link()
         if self._copy.is_complete:
             return take(link.submit(CopiedRead(fields(do, **plain), math.inf)))
-        if not self._copy.is_wanted:
+        # Without a thread, nothing would keep the copy current.
+        if not self._copy.is_wanted and not is_before_uwsgi_fork():
             self._copy.is_wanted = True
             if connection := link.connection:
                 link.note(connection, self._copy.request())
-        return self._query(do, **plain)
+        # The whole copy comes before the reply, so wait for as long as the agent is responsive.
+        text = fields(do, timeout_ms=milliseconds(self.timeout), **plain)
+        return take(link.submit(Request(text, math.inf)))
 
     def _copy_after(self, error: Error) -> Copy:
         if error.code not in (*OUTAGE, "stopped") or not self._copy.is_complete:

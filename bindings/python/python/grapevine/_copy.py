@@ -35,7 +35,7 @@ class Copy:
         elif event["event"] == "copied":
             self._keys = self._incoming
             self.is_complete = True
-        elif event.get("change") == "removed":
+        elif event["event"] == "change" and event["change"] == "removed":
             self._incoming.pop(event["key"], None)
         elif event["event"] == "change":
             expires = time.monotonic() + event.get("ttl_ms", math.inf) / 1000

@@ -20,6 +20,7 @@ from collections.abc import Iterable
 from typing import Any, Callable
 
 from ._forks import is_before_uwsgi_fork, not_for_children
+from ._native import check_control
 from ._types import Error, error_of, log, reported
 from ._values import dumps, loads
 from ._waiting import STEP, Reply, start_thread
@@ -95,6 +96,7 @@ class Connection:
     """The part of a link's state that is lost when the agent exits."""
 
     def __init__(self, path: str) -> None:
+        check_control(path)
         self.is_open = True
         self.input = bytearray()
         self.output = memoryview(b"")

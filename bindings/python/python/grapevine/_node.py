@@ -66,6 +66,7 @@ class Node:
     def _start(self, member: _native.Member | _agent.Agent, encoder: Encoder | None) -> None:
         self._member = member
         self._dumps = dumps_with(encoder)
+        self._call_dumps = dumps_with(encoder, is_call=True)
         self._order = Order()
         self._opened: weakref.WeakSet[Waitable] = weakref.WeakSet()
         _open.add(self)
@@ -405,11 +406,12 @@ class Node:
                 timeout = min(context.time_left(), math.inf if timeout is None else timeout)
         if timeout is not None:
             chosen["timeout_ms"] = milliseconds(timeout)
-        data = None if message is None else self._dumps(message)
-        return self._member.call(kind, self._pattern(pattern), data, self._dumps(chosen), parent)
+        data = None if message is None else self._call_dumps(message)
+        text = self._pattern(pattern)
+        return self._member.call(kind, text, data, self._call_dumps(chosen), parent)
 
     def _pattern(self, pattern: Pattern) -> str:
-        return pattern if isinstance(pattern, str) else self._dumps(pattern)
+        return pattern if isinstance(pattern, str) else self._call_dumps(pattern)
 
     def wait_for(self, pattern: Pattern, timeout: float | None = TIMEOUT) -> bool:
         """Waits until a live member offers an action. Returns False after the timeout."""
@@ -437,7 +439,7 @@ class Node:
         several times, by one process or by several attached ones, each call goes to the least busy
         offer.
         """
-        return self._keep(Calls(self._member.offer(self._pattern(pattern)), self._dumps))
+        return self._keep(Calls(self._member.offer(self._pattern(pattern)), self._call_dumps))
 
     def serve(
         self,
@@ -598,6 +600,8 @@ def _texts(settings: Mapping[str, Any], dumps: Callable[[Any], str]) -> Iterator
             raise Error("config", f"unknown setting `{name}`; {advice}")
         if form == "FILE" and not isinstance(value, (str, os.PathLike)):
             raise Error("config", f"{name}: give a path, or leave it out to run without encryption")
+        if name == "pin" and not (value and all(value)):
+            raise Error("config", "pin: give a pattern, or leave it out to allow every action")
         if isinstance(value, Mapping):
             if name == "set" and any("=" in key for key in value):
                 raise ValueError("a key in `set` can't contain `=`; set it after the node starts")

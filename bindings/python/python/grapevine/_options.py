@@ -18,7 +18,7 @@ Texts = Union[str, Sequence[str], None]
 class Settings(TypedDict, total=False):
     """The settings for `Node`; see `grapevine agent --help`.
 
-    None selects a setting's default, except for `key_file`, where it is an error.
+    None selects a setting's default, except for `key_file` and `pin`, where it is an error.
     """
 
     name: str | None
@@ -50,7 +50,7 @@ class Settings(TypedDict, total=False):
     listen: str | None
     service_advertise: str | None
     listen_plain: str | None
-    pin: Texts
+    pin: str | Sequence[str]
     client: Mapping[str, str] | Texts
     service_timeout: Duration
     service_prefer_zone: bool | None

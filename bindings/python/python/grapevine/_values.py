@@ -30,9 +30,12 @@ CONVERSIONS = {
 }
 
 
-def dumps_with(encoder: Encoder | None) -> Callable[[Any], str]:
-    """Returns a function that writes the application's data, using `encoder` for other types."""
-    return lambda value: dumps(_checked(value, encoder, 0))
+def dumps_with(encoder: Encoder | None, is_call: bool = False) -> Callable[[Any], str]:
+    """Returns a function that writes the application's data, using `encoder` for other types.
+
+    For a call, it follows `json.dumps` wherever that loses no content.
+    """
+    return lambda value: dumps(_checked(value, encoder, is_call, 0))
 
 
 def dumps(value: Any) -> str:
@@ -45,13 +48,13 @@ def loads(text: str) -> Any:
     return json.loads(text, object_hook=untagged if BYTES_KEY in text else None)
 
 
-def _checked(value: Any, encoder: Encoder | None, depth: int) -> Any:
+def _checked(value: Any, encoder: Encoder | None, is_call: bool, depth: int) -> Any:
     """Returns a copy that consists of supported types only."""
     if depth > MAX_DEPTH:
         raise ValueError("the value is nested too deeply, or contains itself; flatten it")
     # Some enums are also strings or integers.
-    if isinstance(value, enum.Enum):
-        return _checked(_converted(value, encoder), encoder, depth + 1)
+    if isinstance(value, enum.Enum) and not is_call:
+        return _checked(_converted(value, encoder), encoder, is_call, depth + 1)
     if isinstance(value, str):
         return _checked_text(value)
     if isinstance(value, int):
@@ -64,19 +67,26 @@ def _checked(value: Any, encoder: Encoder | None, depth: int) -> Any:
         return value
     if value is None or isinstance(value, (bytes, bytearray, memoryview)):
         return value
-    if isinstance(value, list):
-        return [_checked(item, encoder, depth + 1) for item in value]
+    if isinstance(value, list) or (is_call and isinstance(value, tuple)):
+        return [_checked(item, encoder, is_call, depth + 1) for item in value]
     if isinstance(value, Mapping):
-        copy = {_checked_key(key): _checked(it, encoder, depth + 1) for key, it in value.items()}
+        copy = {
+            _checked_key(key, is_call): _checked(item, encoder, is_call, depth + 1)
+            for key, item in value.items()
+        }
+        if len(copy) < len(value):
+            raise ValueError("two keys of a dict are the same string in JSON; remove one of them")
         if untagged(copy) is not copy:
             problem = f"a dict with only the key `{BYTES_KEY}` would be read as bytes"
             raise ValueError(f"{problem}; pass bytes, or rename the key")
         return copy
-    return _checked(_converted(value, encoder), encoder, depth + 1)
+    return _checked(_converted(value, encoder), encoder, is_call, depth + 1)
 
 
-def _checked_key(key: Any) -> str:
-    if not isinstance(key, str) or isinstance(key, enum.Enum):
+def _checked_key(key: Any, is_call: bool) -> str:
+    if is_call and (key is None or isinstance(key, (int, float))):
+        return dumps(key)
+    if not isinstance(key, str) or (isinstance(key, enum.Enum) and not is_call):
         problem = f"a dict key of type {type(key).__name__} would come back as a string"
         raise TypeError(f"{problem}; convert the keys to strings, or use a list of pairs")
     return _checked_text(key)

@@ -146,10 +146,12 @@ fn options() -> Vec<String> {
 
 impl Entry {
     fn option(&self) -> Option<OsString> {
-        match (&*self.id, &*self.text) {
-            ("json", "false") => None,
-            ("json", "true") => Some("--json".into()),
-            (id, text) => Some(format!("--{}={text}", id.replace('_', "-")).into()),
+        let option = format!("--{}", self.id.replace('_', "-"));
+        let is_flag = ["json", "log_shared_writes"].contains(&&*self.id);
+        match &*self.text {
+            "false" if is_flag => None,
+            "true" if is_flag => Some(option.into()),
+            text => Some(format!("{option}={text}").into()),
         }
     }
 }
@@ -204,6 +206,9 @@ impl File {
                 {
                     return Err(self.at(line, "write this setting as `key_file = \"PATH\"`"));
                 }
+                value if ["pin", "http_token_file"].contains(&&*id) && is_empty(value) => {
+                    return Err(self.at(line, &format!("`{id}` is empty; set it, or remove it")));
+                }
                 DeValue::Table(table) => self.add(&format!("{name}."), table, line_of, known)?,
                 _ if !known.contains(&id) => {
                     let text =
@@ -242,6 +247,14 @@ impl File {
             Some(entry) => self.at(entry.line, problem),
             None => failure,
         }
+    }
+}
+
+fn is_empty(value: &DeValue<'_>) -> bool {
+    match value {
+        DeValue::Array(items) => items.is_empty(),
+        DeValue::Table(table) => table.is_empty(),
+        _ => false,
     }
 }
 

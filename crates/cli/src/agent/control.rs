@@ -152,7 +152,8 @@ impl Control {
 
 /// Locks a directory until the result is dropped. Returns `None` if the directory cannot be read.
 ///
-/// Other users who can read the directory may hold the lock, so there is a timeout.
+/// Other users who can read the directory may hold the lock. They must not keep the agent from
+/// starting, so this also returns `None` after a timeout.
 fn lock(folder: &Path) -> io::Result<Option<fs::File>> {
     let file = match fs::File::open(folder) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(None),
@@ -163,9 +164,7 @@ fn lock(folder: &Path) -> io::Result<Option<fs::File>> {
         match flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from) {
             Ok(()) => return Ok(Some(file)),
             Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
-            Err(_) if Instant::now() >= deadline => {
-                return Err(io::Error::other("another process holds a lock on its directory"));
-            }
+            Err(_) if Instant::now() >= deadline => return Ok(None),
             Err(_) => thread::sleep(LOCK_PAUSE),
         }
     }

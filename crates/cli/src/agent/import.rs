@@ -74,6 +74,10 @@ impl Import {
         self.data_bytes() + 128 * (self.entries.len() + 1)
     }
 
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        self.entries.iter().map(|entry| entry.key.as_str())
+    }
+
     /// Writes all entries, or none.
     pub fn write(&self, shared: &SharedKeys) -> Result<SharedWrite, ReplyError> {
         let writes = self.entries.iter().map(|entry| {

@@ -27,6 +27,7 @@ mod shared;
 mod streams;
 mod system;
 mod waits;
+mod write_log;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};

@@ -16,10 +16,10 @@ use crate::agent::keyring::Keys;
 use crate::agent::ledger::Ledger;
 use crate::agent::own_keys::{Awaited, OwnKeys};
 use crate::agent::quota::Quotas;
-use crate::agent::resume::KnownPool;
-use crate::agent::resume::SETTLE_TIME;
+use crate::agent::resume::{KnownPool, SETTLE_TIME};
 use crate::agent::serve::Commands;
 use crate::agent::services::{self, HttpSettings};
+use crate::agent::write_log::WriteLog;
 use crate::failure::Failure;
 use crate::http::HttpServer;
 use crate::protocol::{EventLine, Started};
@@ -56,6 +56,7 @@ pub struct Agent {
     /// The maximum request length.
     pub max_line_bytes: usize,
     pub quotas: Quotas,
+    pub write_log: Option<WriteLog>,
     pub known: KnownPool,
     pub own_keys: parking_lot::Mutex<OwnKeys>,
     /// Disconnects once the previous agent's clients have restored their keys, or are overdue.
@@ -143,6 +144,7 @@ impl Agent {
             written,
             started: Instant::now(),
             max_line_bytes,
+            write_log: args.log_shared_writes.then(WriteLog::default),
             known: KnownPool::default(),
             quotas: Quotas::new(max_line_bytes),
             own_keys,
@@ -255,6 +257,9 @@ impl Agent {
 
     /// Fails the calls that are still in progress, and waits until all output is written.
     pub fn close(&self) {
+        if let Some(log) = &self.write_log {
+            log.report_skipped();
+        }
         self.service.close();
         self.kill_commands();
         drop(self.writing.lock().unwrap_or_else(PoisonError::into_inner).take());

@@ -276,8 +276,8 @@ impl Session {
                 restore,
             )?),
             Request::Known(known) => self.add_known(known)?,
-            Request::SharedSet(set) => self.in_order(id, Task::set(set)?)?,
-            Request::SharedDelete(delete) => self.in_order(id, Task::delete(delete))?,
+            Request::SharedSet(set) => self.in_order(id, Task::set(set, client)?)?,
+            Request::SharedDelete(delete) => self.in_order(id, Task::delete(delete, client))?,
             Request::SharedGet(get) => self.in_order(id, Task::get(get))?,
             Request::SharedList(list) => self.in_order(id, Task::list(list))?,
             Request::SharedWatch(watch) if watch.copy => self.keep_copy(watch)?,
@@ -400,7 +400,7 @@ impl Session {
 
     fn import(&mut self, id: &RawValue, part: Import) -> Result<Outcome, ReplyError> {
         match self.import.add(part, &self.agent.quotas.held_bytes, self.client)? {
-            Some(import) => self.in_order(id, Task::import(import)),
+            Some(import) => self.in_order(id, Task::import(import, self.client)),
             None => Ok(Outcome::DONE),
         }
     }

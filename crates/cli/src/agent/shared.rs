@@ -15,6 +15,7 @@ use serde_json::value::RawValue;
 use crate::agent::import::Import;
 use crate::agent::joining::{WhenJoined, wait_time};
 use crate::agent::order::{Lane, Order};
+use crate::agent::quota::Client;
 use crate::agent::running::Agent;
 use crate::agent::waits::Wait;
 use crate::protocol::{Reply, ReplyError};
@@ -37,9 +38,9 @@ pub enum Attempt {
 }
 
 enum Operation {
-    Set { key: String, value: Value, ttl: Option<Duration> },
-    Delete { key: String },
-    Import(Import),
+    Set { key: String, value: Value, ttl: Option<Duration>, by: Client },
+    Delete { key: String, by: Client },
+    Import { import: Import, by: Client },
     Get { key: String },
     List { prefix: String },
     Export { prefix: String, is_backup: bool },
@@ -99,20 +100,29 @@ pub struct Publish {
 }
 
 impl Task {
-    pub fn set(Set { key, value, ttl_ms, wait, timeout_ms }: Set) -> Result<Task, ReplyError> {
+    pub fn set(
+        Set { key, value, ttl_ms, wait, timeout_ms }: Set,
+        by: Client,
+    ) -> Result<Task, ReplyError> {
         let value = value_from_json(value.get())?;
-        let operation = Operation::Set { key, value, ttl: ttl_ms.map(Duration::from_millis) };
+        let operation = Operation::Set { key, value, ttl: ttl_ms.map(Duration::from_millis), by };
         Ok(Task { awaits_copy: wait == Some(true), ..Task::new(operation, timeout_ms) })
     }
 
-    pub fn delete(Delete { key, wait, timeout_ms }: Delete) -> Task {
-        Task { awaits_copy: wait == Some(true), ..Task::new(Operation::Delete { key }, timeout_ms) }
+    pub fn delete(Delete { key, wait, timeout_ms }: Delete, by: Client) -> Task {
+        Task {
+            awaits_copy: wait == Some(true),
+            ..Task::new(Operation::Delete { key, by }, timeout_ms)
+        }
     }
 
     /// The task for an import whose parts have all arrived.
-    pub fn import(import: Import) -> Task {
+    pub fn import(import: Import, by: Client) -> Task {
         let Import { wait, timeout_ms, .. } = import;
-        Task { awaits_copy: wait == Some(true), ..Task::new(Operation::Import(import), timeout_ms) }
+        Task {
+            awaits_copy: wait == Some(true),
+            ..Task::new(Operation::Import { import, by }, timeout_ms)
+        }
     }
 
     pub fn get(get: WhenJoined<Get>) -> Task {
@@ -144,9 +154,9 @@ impl Task {
     pub fn bytes(&self) -> usize {
         match &self.operation {
             Operation::Set { key, value, .. } => key.len() + value.as_msgpack().len(),
-            Operation::Delete { key } | Operation::Get { key } => key.len(),
+            Operation::Delete { key, .. } | Operation::Get { key } => key.len(),
             Operation::List { prefix } | Operation::Export { prefix, .. } => prefix.len(),
-            Operation::Import(import) => import.bytes(),
+            Operation::Import { import, .. } => import.bytes(),
             Operation::Publish { value, .. } => value.as_msgpack().len(),
         }
     }
@@ -260,12 +270,29 @@ impl Operation {
 
     fn apply(self, agent: &Agent) -> Result<Progress, ReplyError> {
         let shared = &agent.shared;
-        Ok(match self {
-            Operation::Set { key, value, ttl } => {
-                Progress::Written(shared.set_with(&key, value, SetOptions::new().ttl(ttl))?)
+        let record = |by, verb, key: &str| {
+            if let Some(log) = &agent.write_log {
+                log.record(by, verb, key);
             }
-            Operation::Delete { key } => Progress::Written(shared.delete(&key)?),
-            Operation::Import(import) => Progress::Written(import.write(shared)?),
+        };
+        Ok(match self {
+            Operation::Set { key, value, ttl, by } => {
+                let write = shared.set_with(&key, value, SetOptions::new().ttl(ttl))?;
+                record(by, "set", &key);
+                Progress::Written(write)
+            }
+            Operation::Delete { key, by } => {
+                let write = shared.delete(&key)?;
+                record(by, "deleted", &key);
+                Progress::Written(write)
+            }
+            Operation::Import { import, by } => {
+                let write = import.write(shared)?;
+                for key in import.keys() {
+                    record(by, "imported", key);
+                }
+                Progress::Written(write)
+            }
             Operation::Get { key } => {
                 let missing =
                     || ReplyError::new("not_found", format!("there is no shared key `{key}`"));

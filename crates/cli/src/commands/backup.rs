@@ -3,7 +3,7 @@
 //! Each entry has its `value` as JSON, for people and scripts. If that JSON wouldn't restore the
 //! same bytes, the entry also has the bytes themselves in `msgpack`.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io::{self, Write};
 
 use grapevine::Value;
@@ -17,20 +17,21 @@ use crate::plain::printable_json;
 use crate::protocol::describe;
 use crate::protocol::shared::{Encoded, ExportedEntry, ImportedEntry};
 
-/// Unknown fields are errors, so that neither a misspelled `ttl_ms` nor the `joining` of a partial
-/// list goes unnoticed.
+const NO_ENTRIES: &str = "it has no `entries`; use the output of `grapevine shared list --json`, \
+                          which looks like {\"entries\": [{\"key\": \"a\", \"value\": 1}]}";
+const ENTRY_FIELDS: [&str; 7] =
+    ["key", "value", "msgpack", "ttl_ms", "listed_ms", "writer", "written_ms"];
+
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "the output of `grapevine shared list --json`")]
-struct Backup<'a> {
-    #[serde(rename = "ok")]
-    _ok: Option<IgnoredAny>,
+struct Backup<E> {
     error: Option<IgnoredAny>,
-    #[serde(borrow)]
-    entries: Option<Vec<Entry<&'a RawValue>>>,
+    #[serde(default)]
+    joining: bool,
+    entries: Option<Vec<E>>,
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "an object with a `key` and a `value`")]
+#[serde(expecting = "an object with a `key` and a `value`")]
 struct Entry<V> {
     key: String,
     value: V,
@@ -52,6 +53,8 @@ pub struct Contents {
     pub entries: Vec<ImportedEntry>,
     /// The number of other entries, whose TTL has run out since the backup.
     pub expired: usize,
+    /// The entries' fields that are misspelled, or that a later version has added.
+    pub unknown_fields: BTreeSet<String>,
 }
 
 /// Writes a backup as one line. It converts one entry at a time, because parsed JSON can take 70
@@ -83,7 +86,10 @@ pub fn write(entries: Vec<ExportedEntry>, now_ms: u64, mut out: impl Write) -> i
 
 /// Reads a backup, or explains what is wrong with it and where.
 pub fn parse(text: &[u8], now_ms: u64) -> Result<Contents, String> {
-    let backup: Backup<'_> = serde_json::from_slice(text).map_err(|error| {
+    if text.trim_ascii_start().starts_with(b"[") {
+        return Err(NO_ENTRIES.to_owned());
+    }
+    let backup: Backup<Entry<&RawValue>> = serde_json::from_slice(text).map_err(|error| {
         if error.is_eof() {
             format!("it is incomplete ({error}); use another backup")
         } else {
@@ -93,11 +99,14 @@ pub fn parse(text: &[u8], now_ms: u64) -> Result<Contents, String> {
     if backup.error.is_some() {
         return Err("it contains the error of a failed command; use another backup".to_owned());
     }
-    let entries = backup
-        .entries
-        .ok_or("it has no `entries`; use the output of `grapevine shared list --json`")?;
+    if backup.joining {
+        return Err(
+            "its agent was still `joining`, so keys may be missing; use another backup".into()
+        );
+    }
+    let entries = backup.entries.ok_or(NO_ENTRIES)?;
     let mut keys = HashSet::new();
-    let mut contents = Contents::default();
+    let mut contents = Contents { unknown_fields: unknown_fields(text)?, ..Contents::default() };
     for (index, entry) in entries.iter().enumerate() {
         let locate =
             |problem: &str| format!("entry {} (`{:.256}`): {problem}", index + 1, entry.key);
@@ -114,6 +123,23 @@ pub fn parse(text: &[u8], now_ms: u64) -> Result<Contents, String> {
         }
     }
     Ok(contents)
+}
+
+/// Fails if an entry that was written by hand has one, because that is probably a misspelled TTL.
+fn unknown_fields(text: &[u8]) -> Result<BTreeSet<String>, String> {
+    let backup: Backup<BTreeMap<String, IgnoredAny>> =
+        serde_json::from_slice(text).map_err(|error| describe(&error))?;
+    let mut unknown = BTreeSet::new();
+    for (index, entry) in backup.entries.iter().flatten().enumerate() {
+        for field in entry.keys().filter(|field| !ENTRY_FIELDS.contains(&field.as_str())) {
+            if !entry.contains_key("written_ms") {
+                let advice = "use `key`, `value` and `ttl_ms`";
+                return Err(format!("entry {}: unknown field `{field}`; {advice}", index + 1));
+            }
+            unknown.insert(field.clone());
+        }
+    }
+    Ok(unknown)
 }
 
 fn exact_value(entry: &Entry<&RawValue>) -> Result<Encoded, String> {
@@ -209,12 +235,20 @@ mod tests {
     }
 
     #[test]
+    fn fields_of_later_versions_are_reported_and_skipped() {
+        let text = backup_of("k", &encode(0.7_f32), Some(1)).replace('{', r#"{"revision":2,"#);
+        let contents = parse(text.as_bytes(), LISTED_MS).unwrap();
+        assert_eq!(contents.entries.len(), 1);
+        assert_eq!(Vec::from_iter(contents.unknown_fields), ["revision"]);
+    }
+
+    #[test]
     fn ttls_keep_counting_in_a_backup() {
         let text = backup_of("k", &encode(1), Some(500));
         let at = |now_ms| parse(text.as_bytes(), now_ms).unwrap();
         assert_eq!(at(0).entries[0].ttl_ms, Some(500));
         assert_eq!(at(LISTED_MS + 499).entries[0].ttl_ms, Some(1));
-        assert_eq!(at(LISTED_MS + 500), Contents { entries: Vec::new(), expired: 1 });
+        assert_eq!(at(LISTED_MS + 500), Contents { expired: 1, ..Contents::default() });
     }
 
     #[test]

@@ -66,9 +66,12 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Find { prefix, key, client } => find(prefix, key, &client),
         Command::Keys { member, client } => show(&client, "keys", &[("peer", member.into())], keys),
         Command::Set { key, value, ttl, client } => {
-            let mut fields = vec![("key", key.into()), ("value", values::read(value)?)];
+            let mut fields = vec![("key", key.as_str().into()), ("value", values::read(value)?)];
             fields.extend(ttl.map(|ttl| ("ttl_ms", whole_milliseconds(ttl).into())));
-            show(&client, "set", &fields, version)
+            let mut agent = Client::connect(client.agent.control.as_deref())?;
+            let reply = agent.exchange("set", &fields)?;
+            scope::warn_if_shared(&mut agent, &key, "set");
+            print(&client, reply, refused, version)
         }
         Command::Delete { key, client } => delete(&key, &client),
         Command::Announce(args) => discovery::announce::run(args),
@@ -162,7 +165,16 @@ fn update(set: &[String], delete: Vec<String>, args: &ClientArgs) -> Result<(), 
         let (key, value) = entry_from_text(text).map_err(Failure::Usage)?;
         entries.insert(key.to_owned(), values::to_json(value));
     }
-    show(args, "update", &[("set", entries.into()), ("delete", delete.into())], nothing)
+    let mut client = Client::connect(args.agent.control.as_deref())?;
+    let fields = [("set", entries.clone().into()), ("delete", delete.clone().into())];
+    let reply = client.exchange("update", &fields)?;
+    for key in entries.keys() {
+        scope::warn_if_shared(&mut client, key, "set");
+    }
+    for key in &delete {
+        scope::warn_if_shared(&mut client, key, "delete");
+    }
+    print(args, reply, refused, nothing)
 }
 
 /// Sends `join` or `wait_joined`, and prints the number of live members.
@@ -275,6 +287,8 @@ fn delete(key: &str, args: &ClientArgs) -> Result<(), Failure> {
     let mut reply = client.exchange("delete", &[("key", key.into())])?;
     if reply.contains_key("ok") && !reply.contains_key("version") {
         reply = Scope::Members.explain_delete(&mut client, key).unwrap_or(reply);
+    } else {
+        scope::warn_if_shared(&mut client, key, "delete");
     }
     print(args, reply, refused, version)
 }

@@ -130,6 +130,16 @@ impl Scope {
     }
 }
 
+/// Points out that changing a member's key leaves a shared key of the same name as it is.
+pub fn warn_if_shared(client: &mut Client, key: &str, verb: &str) {
+    if look_up(client, "shared_get", "key", key)["ok"] == true {
+        note(&format!(
+            "the shared key `{key}` is unchanged, because this only changes the member's own key; \
+             for the shared one, use `grapevine shared {verb}`"
+        ));
+    }
+}
+
 /// Whether a reply says that there is no such key.
 pub fn is_missing(reply: &Map<String, Value>) -> bool {
     reply.get("error").is_some_and(|error| error["code"] == "not_found")

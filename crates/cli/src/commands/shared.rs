@@ -10,7 +10,9 @@ use serde_json::{Map, Value};
 
 use super::discovery::shared_view::SharedView;
 use super::scope::{Scope, is_missing};
-use super::{PART_BYTES, aligned, backup, nothing, plain_text, print, table_text, values, watch};
+use super::{
+    PART_BYTES, aligned, backup, note, nothing, plain_text, print, table_text, values, watch,
+};
 use crate::args::{ClientArgs, SharedCommand, SharedWriteArgs};
 use crate::client::{Client, field_of, refused};
 use crate::failure::Failure;
@@ -74,7 +76,10 @@ fn write_and_wait(
 }
 
 fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
-    let backup::Contents { entries, expired } = read_backup(file)?;
+    let backup::Contents { entries, expired, unknown_fields } = read_backup(file)?;
+    for field in unknown_fields {
+        note(&format!("ignoring the field `{field}`, which is misspelled or from a later version"));
+    }
     let mut client = Client::connect(args.client.agent.control.as_deref())?;
     let mut offset = 0;
     let mut part = Vec::new();

@@ -50,7 +50,7 @@ pub fn print(stream: Stream<'_>, args: &ClientArgs) -> Result<(), Failure> {
         }
         resume |= is_new;
         if let Some(line) = link.wait(pulse.and_then(Pulse::deadline)) {
-            if line.get("event").is_some() {
+            if line["event"].as_str().is_some_and(|kind| stream.includes(kind)) {
                 known.record(&line);
                 stream.print_line(line, args)?;
             }
@@ -104,6 +104,15 @@ impl Pulse {
 }
 
 impl Stream<'_> {
+    /// A later agent may send other kinds of events.
+    fn includes(self, kind: &str) -> bool {
+        match self {
+            Stream::Events => true,
+            Stream::Changes { .. } => kind == "change",
+            Stream::Messages { .. } => kind == "message" || kind == "missed",
+        }
+    }
+
     /// Tells the user if there is a reason to expect no output.
     fn explain_silence(self, client: &mut Client) -> Result<(), Failure> {
         if client.request("health", &[])?.get("health").is_some_and(|health| health == "joining") {
@@ -138,7 +147,7 @@ impl Stream<'_> {
     }
 
     fn print_line(self, line: Value, args: &ClientArgs) -> io::Result<()> {
-        let text = match (self, line["count"].as_u64()) {
+        let text = match (self, line["count"].as_u64().filter(|_| line["event"] == "missed")) {
             _ if args.json => json(line),
             (Stream::Events | Stream::Changes { .. }, _) => plain::event(&line),
             (Stream::Messages { .. }, None) => plain_text(&line["value"]),

@@ -61,6 +61,7 @@ fn bad_file_changes_nothing_and_the_error_names_the_place() {
         (file_with(2, "x")[..45].to_owned(), "line 1 column 45"),
         (file_with(1, "x").repeat(2), "trailing characters at line 1"),
         ("{}".to_owned(), "no `entries`"),
+        (json!([{"key": "a", "flags": 0, "value": "MQ=="}]).to_string(), "no `entries`"),
         (json!({"error": {"code": "not_joined"}}).to_string(), "a failed command"),
         (json!({"joining": true, "entries": []}).to_string(), "`joining`"),
         (second(json!({"key": "b"})), "missing field `value` at line 1"),

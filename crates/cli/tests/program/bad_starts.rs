@@ -269,22 +269,12 @@ fn ending_agent_keeps_the_socket_of_another() {
 /// Every user who can read a directory can lock it, so the wait has a time limit.
 #[test]
 #[ignore = "slow"]
-fn locked_folder_prevents_the_start() {
+fn locked_folder_only_delays_the_start() {
     for lock in [FlockOperation::LockExclusive, FlockOperation::LockShared] {
         let folder = TempDir::new().unwrap();
         let locked = fs::File::open(folder.path()).unwrap();
         flock(&locked, lock).unwrap();
         let control = folder.path().join("control");
-        let error =
-            Process::start(agent_command(&[]).arg("--control").arg(&control)).end().failed();
-        let wanted = format!(
-            "cannot create the control socket {}: another process holds a lock on its directory; \
-             set --control to another path",
-            control.display()
-        );
-        assert_eq!(error, wanted);
-        assert_eq!(folder.path().read_dir().unwrap().count(), 0);
-        drop(locked);
         Agent::start(&["--control", control.to_str().unwrap()]).run(&["members"]).done();
     }
 }
@@ -331,29 +321,6 @@ fn unusable_default_folders_are_passed_over() {
     }
 }
 
-/// An agent also starts without a default control socket.
-#[test]
-fn locked_default_folder_is_a_warning() {
-    let folder = TempDir::new().unwrap();
-    let locked = fs::File::open(folder.path()).unwrap();
-    flock(&locked, FlockOperation::LockExclusive).unwrap();
-    let mut command = agent_command(&["--json", "--bind", &free_address()]);
-    let mut agent = Process::start(command.env("XDG_RUNTIME_DIR", folder.path()));
-    let ready = Conversation::over_stdio(&mut agent).next_event().unwrap();
-    assert_eq!(ready.get("control"), None, "{ready}");
-    agent.signal(Signal::TERM);
-    let ended = agent.end();
-    assert_eq!(ended.status, Some(0), "{ended:?}");
-    assert!(
-        ended.err.contains("there is no control socket: cannot create the control socket "),
-        "{ended:?}"
-    );
-    assert!(
-        ended.err.contains(": another process holds a lock on its directory; set --control "),
-        "{ended:?}"
-    );
-}
-
 /// Another user could create the default directory under a shared temporary directory.
 #[test]
 fn commands_do_not_trust_a_shared_folder() {
@@ -364,10 +331,11 @@ fn commands_do_not_trust_a_shared_folder() {
     fs::set_permissions(&trap, fs::Permissions::from_mode(0o777)).unwrap();
     let listener = UnixListener::bind(trap.join("grapevine-9000.sock")).unwrap();
     listener.set_nonblocking(true).unwrap();
-    let error =
-        Process::start(program(&["set", "password", "hunter2"]).env("TMPDIR", folder.path()))
-            .end()
-            .failed();
+    let error = Process::start(
+        program(&["set", "password", "hunter2"]).env("TMPDIR", folder.path()).env_remove("HOME"),
+    )
+    .end()
+    .failed();
     assert!(error.contains("is not private"), "{error}");
     assert!(listener.accept().is_err(), "the other socket receives nothing");
 }

@@ -20,8 +20,8 @@ fn commands_that_find_nothing_give_advice() {
         ("watch service/*/80 --exec true", 2, "use the prefix 'service/'"),
         ("shared list conf*", 2, "use the prefix 'conf'"),
         ("shared watch *", 2, "wildcards"),
-        ("subscribe cache/*", 2, "wildcards"),
-        ("publish cache/* 1", 2, "wildcards"),
+        ("subscribe cache/*", 1, "wildcard"),
+        ("publish cache/* 1", 1, "wildcard"),
         ("find *web", 0, "wildcards"),
         ("find config/", 0, "grapevine shared list"),
         ("shared list service/", 0, "grapevine find"),
@@ -76,4 +76,15 @@ fn tables_shorten_long_values_and_say_so() {
         assert!(table.len() < 300 && table.contains("see --json"), "{table}");
         assert!(agent.run(&words(&format!("{command} --json"))).done().contains(&long));
     }
+}
+
+#[test]
+fn slips_do_not_leave_a_setting_wrong_silently() {
+    let agent = Agent::start(&[]);
+    agent.run(&["shared", "set", "k", "1"]).done();
+    assert!(agent.run(&["shared", "set", "k", r#"{"a": 2,}"#]).failed().contains("--raw"));
+    for args in [&["set", "k", "2"][..], &["update", "k=3"], &["delete", "k"]] {
+        assert!(agent.run(args).err.contains("the shared key `k` is unchanged"));
+    }
+    assert_eq!(agent.run(&["shared", "get", "k"]).done(), "1\n");
 }

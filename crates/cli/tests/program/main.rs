@@ -24,6 +24,7 @@ mod http;
 mod idle;
 mod joining;
 mod keys;
+mod later_versions;
 mod many_agents;
 mod operations;
 mod outputs;
@@ -37,5 +38,6 @@ mod subscribers;
 #[cfg(target_os = "linux")]
 mod system;
 mod topics;
+mod trust;
 mod typed_text;
 mod values;

@@ -113,7 +113,6 @@ fn empty_variables_count_as_not_set() {
         "JSON",
         "DATA_DIR",
         "ON_EVENT",
-        "KEY_FILE",
     ];
     let names = names.map(|name| format!("GRAPEVINE_{name}"));
     let empty: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "")).collect();

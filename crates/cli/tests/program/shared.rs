@@ -11,6 +11,21 @@ use crate::harness::conversation::refusal;
 use crate::harness::{Agent, all_alive, has};
 
 #[test]
+fn writes_can_be_logged_without_their_values() {
+    let agent = Agent::start(&["--log-shared-writes"]);
+    agent.run(&["shared", "set", "a\nb", "secret"]).done();
+    let mut talk = agent.connect();
+    for _ in 0..300 {
+        talk.done(json!({"do": "shared_set", "key": "busy", "value": 1}));
+    }
+    agent.run(&["shared", "delete", "a\nb"]).done();
+    agent.logs(r#"set the shared key "a\nb""#);
+    agent.logs(r#"deleted the shared key "a\nb""#);
+    agent.logs("too many to log");
+    assert!(!agent.process.errors().contains("secret"));
+}
+
+#[test]
 fn shared_keys_are_set_read_listed_and_deleted() {
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
@@ -54,7 +69,7 @@ fn commands_work_on_an_agent_without_peers() {
 
     agent.run(&["shared", "set", "a", "null", "--ttl", "1h"]).done();
     assert!(watch.next_line().contains("Z  for "));
-    for set in [&["set"][..], &["shared", "set"]] {
+    for set in [&["shared", "set"][..], &["set"]] {
         agent.run(&[set, &["a", "1", "--ttl", "0s"]].concat()).done();
     }
     assert_eq!(watch.next_line(), "removed          a = null");

@@ -88,8 +88,8 @@ fn value_can_start_with_a_dash() {
     for text in ["-Xmx2g", "--level=3", "-----BEGIN KEY-----\nabc"] {
         agent.run(&["set", "k", "--ttl", "1h", text]).done();
         assert_eq!(agent.run(&["get", "--raw", "k"]).done(), text);
-        agent.run(&["shared", "set", "k", text, "--ttl", "1h"]).done();
-        assert_eq!(agent.run(&["shared", "get", "--raw", "k"]).done(), text);
+        agent.run(&["shared", "set", "s", text, "--ttl", "1h"]).done();
+        assert_eq!(agent.run(&["shared", "get", "--raw", "s"]).done(), text);
         agent.run(&["publish", "topic", text]).done();
     }
     assert_eq!(agent.run(&["set", "k", "v", "--tll=1h"]).status, Some(2));

@@ -26,15 +26,15 @@ pub(crate) const MAX_VALUE_BYTES: usize = 256;
 /// The keys and values that a message must contain to match an action.
 ///
 /// Patterns are written in Seneca's relaxed JSON, such as `role:api,cmd:add`. Values are compared
-/// as text, as in JavaScript, so `1` equals both `"1"` and `1.0`. A null value counts as missing.
+/// as text, as in JavaScript, so `1` equals both `"1"` and `1.0`. Null matches nothing.
 ///
 /// Values can contain wildcards: `*` matches any text, and `?` matches one UTF-16 code unit. Write
 /// `**` or `*?` for a literal `*` or `?`. Only `*` matches lists, objects, and values longer than
 /// 1,024 bytes.
 ///
 /// A pattern can contain up to 64 pairs, and each key and value can be up to 256 bytes long. As in
-/// Seneca, a pair is ignored if its value is null or its key ends in `$`. An empty pattern matches
-/// every message.
+/// Seneca, a pair is ignored if its key ends in `$`, but a key without a value is an error. An
+/// empty pattern matches every message.
 ///
 /// ```
 /// use grapevine_service::Pattern;
@@ -107,7 +107,7 @@ impl Pattern {
     fn of(message: &Map<String, Value>) -> Result<Pattern, PatternError> {
         let mut pairs = Vec::new();
         for (key, value) in message {
-            if value.is_null() || key.ends_with('$') {
+            if key.ends_with('$') {
                 continue;
             }
             if key.len() > MAX_KEY_BYTES {
@@ -139,6 +139,8 @@ impl Compared for Pattern {
 /// Converts a value to the text that a pattern stores, or says why it cannot be in a pattern.
 fn value_text(value: &Value) -> Result<Box<str>, String> {
     let text = match value {
+        // Without its key, a pin or an action would match more than its author meant.
+        Value::Null => return Err("is missing; give it one, or remove the key".to_owned()),
         Value::Array(_) => return Err("is a list; use text, a number, true or false".to_owned()),
         Value::Object(_) => {
             return Err("is an object; use text, a number, true or false".to_owned());

@@ -42,12 +42,12 @@ fn values_are_compared_as_text() {
 }
 
 #[test]
-fn pairs_without_value_and_directives_are_left_out() {
+fn directives_are_left_out_but_other_keys_need_a_value() {
     assert_eq!(
-        json!({ "a": null, "b": 1, "default$": {}, "c$d": 2 }).into_pattern().unwrap(),
+        json!({ "b": 1, "default$": {}, "c$d": 2 }).into_pattern().unwrap(),
         pattern("b:1,c$d:2")
     );
-    assert_eq!(pattern("a:,b:null,sync$:true").pairs().count(), 0);
+    assert!("a:,b:1".into_pattern().is_err() && "b:null".into_pattern().is_err());
     assert!(pattern("").matches(&Map::new()));
 }
 

@@ -34,6 +34,15 @@ fn data_sets_no_options() {
 }
 
 #[test]
+fn key_without_a_value_still_belongs_to_the_pattern() {
+    let _others = with_others();
+    let service = first(server());
+    serve(&service, &["admin:reset,role:shop"]);
+    let result = service.act::<Value>(("role:shop,cmd:null", json!({"admin": "reset"})));
+    assert_eq!(result.unwrap_err().code(), "act_not_found");
+}
+
+#[test]
 fn data_selects_only_versions_of_the_named_action() {
     let _others = with_others();
     let (caller, provider) = caller_and_provider(server());

@@ -37,7 +37,9 @@ impl View for SharedView {
     }
 
     fn observe(&mut self, event: &Value) {
-        let Some(key) = event["key"].as_str() else { return };
+        let Some(key) = event["key"].as_str().filter(|_| event["event"] == "change") else {
+            return;
+        };
         if event["change"] == "removed" {
             self.reported.remove(key);
         } else {
@@ -101,7 +103,7 @@ mod tests {
             vec![serde_json::from_value(entry).unwrap()]
         };
         let mut view = SharedView::default();
-        view.observe(&json!({"change": "added", "key": "k", "value": 1}));
+        view.observe(&json!({"event": "change", "change": "added", "key": "k", "value": 1}));
         view.update(entries("Ag=="));
         assert!(view.next_refresh(Instant::now()).is_some());
         view.update(entries("AQ=="));

@@ -112,7 +112,7 @@ fn key_file_can_be_set_by_the_environment() {
     });
     assert_eq!(keys_of(&mut agent.connect()), expected_keys(&file.load().unwrap()));
     let agent = Agent::start_after(&[], |command| {
-        command.env("GRAPEVINE_KEY_FILE", "");
+        command.env_remove("GRAPEVINE_KEY_FILE");
     });
     assert_eq!(keys_of(&mut agent.connect()).0.len(), 0);
     // The option overrides the variable.
@@ -121,7 +121,7 @@ fn key_file_can_be_set_by_the_environment() {
         command.env("GRAPEVINE_KEY_FILE", "/nowhere/keys");
     });
     assert_eq!(keys_of(&mut with_option.connect()), expected_keys(&file.load().unwrap()));
-    // Subcommands of `keyring` ignore an empty variable too.
+    // Subcommands of `keyring` ignore an empty variable.
     let mut keyring = program(&["keyring", "off", "--control", agent.control.to_str().unwrap()]);
     Process::start(keyring.env("GRAPEVINE_CONTROL", "")).end().done();
 }

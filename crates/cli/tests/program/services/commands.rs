@@ -36,7 +36,7 @@ fn output_of_a_command_is_the_result() {
         "cmd:list=echo '[1, 2.50, \"ü\"]'",
         "cmd:nothing=true",
         "cmd:blank=echo; echo",
-        "cmd:null=echo null",
+        "cmd:none=echo null",
         "cmd:lines=printf '{\\n\\t\"a\":\\r\\n [1,\\n2],\\n\"b\":\"c\\\\nd\"}\\n'",
         "cmd:noise=echo noise >&2; echo '{\"quiet\":true}'",
         "cmd:number=echo '{\"n\":12345678901234567890123}'",
@@ -47,7 +47,7 @@ fn output_of_a_command_is_the_result() {
             json!({"cmd": "echo", "z": {"a": [1, null]}, "text": "$(false) '\" \u{1b}\nü"});
         assert_eq!(result(talk, message.clone()).to_string(), message.to_string());
         assert_eq!(result(talk, "cmd:list"), json!([1, 2.5, "ü"]));
-        for nothing in ["cmd:nothing", "cmd:blank", "cmd:null"] {
+        for nothing in ["cmd:nothing", "cmd:blank", "cmd:none"] {
             assert_eq!(result(talk, nothing), Value::Null, "{nothing}");
         }
         assert_eq!(result(talk, "cmd:lines"), json!({"a": [1, 2], "b": "c\nd"}));

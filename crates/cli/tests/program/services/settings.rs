@@ -171,7 +171,7 @@ fn service_is_configured_by_the_environment() {
     let environment = [
         ("GRAPEVINE_LISTEN", "127.0.0.1:0".to_owned()),
         ("GRAPEVINE_SERVICE_ADVERTISE", "127.0.0.1:0".to_owned()),
-        ("GRAPEVINE_PIN", "role:api,cmd:*; role:b;".to_owned()),
+        ("GRAPEVINE_PIN", "role:api,cmd:*; role:b".to_owned()),
         (
             "GRAPEVINE_CLIENT",
             format!("127.0.0.1:1=role:nobody; {}=role:out", listen_plain(&outside)),
@@ -220,7 +220,10 @@ fn options_override_variables() {
         Agent::start_after(&[listen, &[option, good]].concat(), |command| {
             command.env(variable, bad);
         });
-        // An empty variable counts as not set.
+        if variable == "GRAPEVINE_PIN" {
+            continue;
+        }
+        // Any other empty variable counts as not set.
         Agent::start_after(listen, |command| {
             command.env(variable, "");
         });

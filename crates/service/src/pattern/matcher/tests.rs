@@ -189,7 +189,10 @@ fn finds_the_same_patterns_as_the_real_patrun() {
         let mut matcher = Matcher::new();
         // They were recorded with the most specific globs first.
         for (place, pattern) in patterns.as_array().unwrap().iter().enumerate().rev() {
-            let pattern = pattern.into_pattern().unwrap();
+            // Patrun skips a key without a value, which we refuse.
+            let mut fields = pattern.as_object().unwrap().clone();
+            fields.retain(|_, value| !value.is_null());
+            let pattern = Value::Object(fields).into_pattern().unwrap();
             // If a pattern appears twice, the last one wins.
             if matcher.get_mut(&pattern).is_none() {
                 matcher.insert(pattern, place as i64);

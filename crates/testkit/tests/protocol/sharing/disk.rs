@@ -406,12 +406,16 @@ fn forgetting_the_encryption_keys_does_not_expose_the_shared_keys() {
         let keyring = Keyring::new(SecretKey::from_bytes(&[7; 32]));
         let at_step = |step| host(0).keyring(keyring.clone().with_encryption(step));
         Member::join(sim, at_step(Encryption::Require));
-        for wrong in [host(0), host(0).cluster("other"), at_step(Encryption::Accept)] {
+        for wrong in [host(0), host(0).cluster("other"), at_step(Encryption::Send)] {
             let error = sim.start(wrong).unwrap_err().to_string();
             assert!(error.contains("set `key_file`"), "{error}");
         }
         // Turning encryption off step by step still works.
-        confirm(Member::join(sim, at_step(Encryption::Send)).shared.set("secret", "1"));
+        let member = Member::join(sim, at_step(Encryption::Require));
+        let sending = keyring.clone().with_encryption(Encryption::Send);
+        member.node.security().set_keyring(Some(sending)).unwrap();
+        confirm(member.shared.set("secret", "1"));
+        drop(member);
         Member::join(sim, at_step(Encryption::Accept));
         assert!(alone(sim).get("secret").is_some());
     });
