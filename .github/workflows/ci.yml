@@ -50,7 +50,11 @@ jobs:
       fail-fast: false
       matrix:
         script:
+          - .ci/c-growth
           - .ci/compile --all
+          - .ci/explore advisories
+          - .ci/explore scenarios
+          - .ci/explore seeds
           - .ci/laptop
           - .ci/restricted
           - .ci/run macos
