@@ -244,11 +244,10 @@ fn sustained(runner: &mut Runner) {
         Metric { field: "payload_kb_per_s", label: "Payload (kB/s)" },
         CPU,
     ]);
-    // Small messages run into a limit per minute, and everything else into a limit per second.
     for (name, options, seconds) in [
         ("Shared keys, 100 bytes", "shared-keys --keys 1000 --value-bytes 100", 20),
         ("Shared keys, 10 kB", "shared-keys --keys 20 --value-bytes 10000", 20),
-        ("Topic, 100 bytes", "topic --value-bytes 100", 60),
+        ("Topic, 100 bytes", "topic --value-bytes 100", 20),
         ("Topic, 10 kB", "topic --value-bytes 10000", 30),
     ] {
         table.row(name, &runner.grapevine(&format!("{options} --nodes 20 --seconds"), seconds));
