@@ -90,7 +90,7 @@ async function handle({ plan }, left, send) {
       case 'oversized':
         return { ...result, padding: 'x'.repeat(number) }
       case 'unencodable':
-        return Object.assign(result, { bad: [1n, result, { toJSON: explode }][number % 3] })
+        return Object.assign(result, { bad: [1n << 70n, result, { toJSON: explode }][number % 3] })
       case 'nest':
         await sleep(number)
         await call(rest, send)
