@@ -164,11 +164,8 @@ fn an_error_keeps_its_code() {
 fn unknown_actions_fail_at_once() {
     for Pair { version, ref ours, ref relay, .. } in pairs() {
         let error = ours.act::<Value>("role:api,cmd:nosuch").expect_err("no service offers it");
-        assert_eq!(
-            error,
-            ActError::NotFound { message: "{cmd:nosuch,role:api}".into() },
-            "{version}"
-        );
+        let ActError::NotFound { message, .. } = &error else { panic!("{version}: {error}") };
+        assert_eq!(message, "{cmd:nosuch,role:api}", "{version}");
         assert_eq!(error.code(), "act_not_found");
         // A default applies inside and outside the pin.
         let default = json!({ "result": 0 });
@@ -235,12 +232,11 @@ fn a_call_times_out_here() {
     for Pair { version, ref ours, .. } in pairs() {
         let after = Duration::from_millis(300);
         let slow = ours.call("role:api,cmd:hold").timeout(after).send::<Value>();
-        assert_eq!(slow, Err(ActError::TimedOut { after }), "{version}");
-        assert_eq!(
-            ours.act::<Value>("role:api,cmd:hold,timeout$:300"),
-            Err(ActError::TimedOut { after }),
-            "{version}"
-        );
+        let Err(ActError::TimedOut { after: waited, .. }) = slow else {
+            panic!("{version}: {slow:?}")
+        };
+        assert_eq!(waited, after, "{version}");
+        assert_eq!(ours.act::<Value>("role:api,cmd:hold,timeout$:300"), slow, "{version}");
         // The late answers are dropped and counted.
         wait_until("both are held", || {
             ours.act::<Value>("role:api,cmd:holding") == Ok(json!({ "holding": 2 }))
