@@ -144,7 +144,7 @@ fn panic_in_a_thread_stops_the_node_and_is_reported() {
             let waiter = spawn(move || waiter.wait_until(Duration::MAX, |_| false));
             socket.panics.lock().unwrap().extend(names);
             // Two of the threads soon use the socket, the detector when it suspects the peer.
-            drop(other);
+            other.stop();
             let reported = match events.recv_timeout(secs(600)).ok() {
                 Some(Event::Stopped { panicked: Some(reported) }) => reported,
                 // With a hasty clock, the detector may have suspected the peer earlier.
