@@ -166,7 +166,7 @@ function isPlain(object) {
   return prototype === null || Object.getPrototypeOf(prototype) === null
 }
 
-/** Whether a value's content is in its own fields, unlike that of a `Map` or an `Error`. */
+/** Whether JSON can represent this object by its fields. It can't for a `Map` or an `Error`. */
 function isRecord(value) {
   const isObject = Object.prototype.toString.call(value) === '[object Object]'
   return isObject && (isPlain(value) || Object.keys(value).length > 0)
