@@ -12,6 +12,9 @@ use socket2::SockRef;
 pub use crate::config::{at_most, resolve, with_port};
 // Keeping secrets out of errors and logs.
 pub use crate::redact::{hide_keys, hide_value, is_key};
+// Distrusting other users of the host.
+#[cfg(unix)]
+pub use crate::runtime::ownership::find_planted;
 // Wiping keys.
 #[cfg(feature = "encryption")]
 pub use crate::keyring::secret::overwrite_the_stack;

@@ -9,7 +9,7 @@ const { setTimeout: sleep } = require('node:timers/promises')
 const { attempt, describe } = require('./calls')
 const { runFor } = require('./context')
 const { GrapevineError, aborted, errorOf, refused, reported } = require('./errors')
-const { isSafeToConnect } = require('./locate')
+const { checkControl } = require('./locate')
 const { objectOf } = require('./values')
 const { onAbort, startTimer } = require('./waiting')
 
@@ -372,11 +372,11 @@ class ControlSocket extends Socket {
 /** Connects to the control socket of an agent. */
 function connectAgent(control) {
   const socket = new ControlSocket()
-  if (isSafeToConnect(control)) {
+  try {
+    checkControl(control)
     socket.connect(control)
-  } else {
-    const error = new Error(`the directory of ${control} is missing or not private`)
-    socket.destroy(Object.assign(error, { syscall: 'connect', code: 'ENOENT' }))
+  } catch (error) {
+    socket.destroy(Object.assign(error, { syscall: 'connect', code: error.code ?? 'ENOENT' }))
   }
   let problem = new GrapevineError(
     'agent_ended',
@@ -384,6 +384,7 @@ function connectAgent(control) {
   )
   socket.on('error', ({ syscall, code, message }) => {
     if (syscall !== 'connect') return
+    if (code === 'EACCES') message += '; its user can give your group access with --control-group'
     problem = refused('no_agent', `cannot reach a Grapevine agent: ${message}`, { cause: code })
   })
   const ended = new Promise((resolve) => socket.on('close', () => resolve(problem)))

@@ -1,7 +1,7 @@
 'use strict'
 // Finds the binary, and the control socket of a running agent. See crates/cli/src/place.rs.
 
-const { accessSync, constants, existsSync, lstatSync, mkdtempSync } = require('node:fs')
+const fs = require('node:fs')
 const { connect, isIP } = require('node:net')
 const { tmpdir } = require('node:os')
 const { basename, dirname, join, resolve } = require('node:path')
@@ -10,11 +10,15 @@ const DEFAULT_PORT = 9000
 const SERVICE_CONTROL = '/run/grapevine/control.sock'
 // The longest path of a Unix socket on macOS and the BSDs.
 const MAX_PATH_BYTES = 103
+// The most links that Linux follows in one path.
+const MAX_LINKS = 40
+// The mode of a directory like /tmp, which is sticky and open to all.
+const PUBLIC_MODE = 0o1002
 const PACKED = join(__dirname, 'bin', `grapevine-${process.platform}-${process.arch}`)
 
 /** Picks the binary to run: `program`, then $GRAPEVINE, then the bundled binary, then PATH. */
 function findProgram(program) {
-  return program || process.env.GRAPEVINE || (existsSync(PACKED) ? PACKED : 'grapevine')
+  return program || process.env.GRAPEVINE || (fs.existsSync(PACKED) ? PACKED : 'grapevine')
 }
 
 /** The socket from an option or $GRAPEVINE_CONTROL, as a path that survives a `chdir`. */
@@ -46,19 +50,20 @@ async function defaultControl() {
   const own = await runningControl(port ?? DEFAULT_PORT)
   if (own || port !== undefined) return own
   // If this user can't access the directory, the connection error will say so.
-  return existsSync(dirname(SERVICE_CONTROL)) ? SERVICE_CONTROL : undefined
+  return fs.existsSync(dirname(SERVICE_CONTROL)) ? SERVICE_CONTROL : undefined
 }
 
 /** Creates a private directory that can hold a control socket. */
 function makeFolder(prefix) {
-  return mkdtempSync(join(temporaryFolder(`${prefix}XXXXXX/control.sock`), prefix))
+  return fs.mkdtempSync(join(temporaryFolder(`${prefix}XXXXXX/control.sock`), prefix))
 }
 
-/** TMPDIR, or /tmp if that is unwritable or too long for this socket. */
+/** TMPDIR, or /tmp if that is unwritable, a stranger's, or too long for this socket. */
 function temporaryFolder(socket) {
   const folder = resolve(tmpdir())
   try {
-    accessSync(folder, constants.W_OK | constants.X_OK)
+    fs.accessSync(folder, fs.constants.W_OK | fs.constants.X_OK)
+    checkNotPlanted(folder)
     return Buffer.byteLength(join(folder, socket)) <= MAX_PATH_BYTES ? folder : '/tmp'
   } catch {
     return '/tmp'
@@ -72,16 +77,46 @@ function gossipPort() {
   return port && Number(port) + (bind ? 0 : 1)
 }
 
-/** Another user can create the default directory whenever it is missing, so ask every time. */
-function isSafeToConnect(control) {
+/** Throws if another user could be standing in for the agent. Call it before every connection. */
+function checkControl(control) {
   const folder = dirname(control)
-  return basename(folder) !== `grapevine-${process.getuid()}` || isPrivate(folder)
+  if (basename(folder) === `grapevine-${process.getuid()}` && !isPrivate(folder)) {
+    throw new Error(`the directory of ${control} is missing or not private`)
+  }
+  checkNotPlanted(control)
+}
+
+/** Throws if the path is missing, or leads through a stranger's file in a directory like /tmp. */
+function checkNotPlanted(path, depth = 0) {
+  if (depth > MAX_LINKS) throw new Error(`${path} leads through too many links`)
+  let directory = '/'
+  for (const name of path.split('/').filter(Boolean)) {
+    const part = directory + name
+    const found = fs.lstatSync(part)
+    const isPublic = (fs.statSync(directory).mode & PUBLIC_MODE) === PUBLIC_MODE
+    if (isPublic && isOfStranger(found) && name !== '.' && name !== '..') {
+      throw new Error(
+        `${part} belongs to another user, and anyone could have put it there; if you trust it, ` +
+          'connect as that user, or give it to one of your groups (not group 0)',
+      )
+    }
+    if (found.isSymbolicLink()) {
+      const target = fs.readlinkSync(part)
+      checkNotPlanted(target.startsWith('/') ? target : directory + target, depth + 1)
+    }
+    directory = `${part}/`
+  }
+}
+
+function isOfStranger({ uid, gid }) {
+  // On macOS and the BSDs, every file in /tmp inherits group 0.
+  return uid !== 0 && uid !== process.geteuid() && (gid === 0 || !process.getgroups().includes(gid))
 }
 
 /** In a directory that is not private, another user could impersonate the agent. */
 function isPrivate(folder, forbidden = 0o077) {
   try {
-    const stats = lstatSync(folder)
+    const stats = fs.lstatSync(folder)
     return stats.isDirectory() && stats.uid === process.getuid() && (stats.mode & forbidden) === 0
   } catch {
     return false
@@ -97,10 +132,10 @@ function isRunning(control) {
 }
 
 module.exports = {
+  checkControl,
   defaultControl,
   findProgram,
   givenControl,
-  isSafeToConnect,
   makeFolder,
   runningControl,
 }

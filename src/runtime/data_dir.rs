@@ -137,30 +137,18 @@ fn read(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
 /// Call this before you open a file, because opening a pipe blocks.
 fn check_file(path: &Path) -> io::Result<fs::Metadata> {
     #[cfg(unix)]
-    check_not_planted(path).and_then(|()| check_not_planted(&path.canonicalize()?))?;
+    if let Some(part) = super::ownership::find_planted(path, |_, _| false)? {
+        return Err(io::Error::other(format!(
+            "{} belongs to another user, and anyone could have put it there; use a private \
+             directory, or `chown` it if you trust it",
+            part.display()
+        )));
+    }
     let metadata = fs::metadata(path)?;
     if !metadata.is_file() {
         return Err(io::Error::other("it is not a regular file; move it away"));
     }
     Ok(metadata)
-}
-
-/// Refuses a path if another user owns a part of it that anyone could have created. Neither is
-/// suspicious by itself: containers often get volumes that are open to all, or have another owner.
-#[cfg(unix)]
-fn check_not_planted(path: &Path) -> io::Result<()> {
-    let trusted = [0, rustix::process::geteuid().as_raw()];
-    for (part, parent) in path.ancestors().zip(path.ancestors().skip(1)) {
-        let is_foreign = !trusted.contains(&fs::symlink_metadata(part)?.uid());
-        if is_foreign && fs::metadata(parent)?.mode() & 0o002 != 0 {
-            return Err(io::Error::other(format!(
-                "{} belongs to another user, and anyone could have put it there; use a private \
-                 directory, or `chown` it if you trust it",
-                part.display()
-            )));
-        }
-    }
-    Ok(())
 }
 
 fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {

@@ -3,6 +3,8 @@
 
 pub(crate) mod advertise;
 pub(crate) mod data_dir;
+#[cfg(unix)]
+pub(crate) mod ownership;
 pub(crate) mod pollable;
 mod resolver;
 mod send_errors;

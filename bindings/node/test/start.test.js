@@ -2,7 +2,7 @@
 // The settings of `start`, and how `attach` finds an agent.
 
 const assert = require('node:assert/strict')
-const { chmodSync, mkdirSync, readdirSync, writeFileSync } = require('node:fs')
+const fs = require('node:fs')
 const { join } = require('node:path')
 const { test } = require('node:test')
 const { PROGRAM, attach, defer, folder, start, startAgent, until } = require('./support')
@@ -61,7 +61,7 @@ test('an unknown setting is reported with a suggestion', async (t) => {
 
 test('a started node whose agent is killed reports that, and leaves no files', async (t) => {
   const [program, temporary] = [join(folder(), 'program'), folder()]
-  writeFileSync(program, `#!/bin/sh\nexec '${PROGRAM}' "$@" --set pid=$$\n`, { mode: 0o700 })
+  fs.writeFileSync(program, `#!/bin/sh\nexec '${PROGRAM}' "$@" --set pid=$$\n`, { mode: 0o700 })
   setVariables(t, { TMPDIR: temporary })
   const node = await start(t, { program })
   const watch = node.watch('pid')
@@ -70,20 +70,20 @@ test('a started node whose agent is killed reports that, and leaves no files', a
   await assert.rejects(watch.next(), { code: 'agent_ended' })
   await assert.rejects(node.get('pid'), { code: 'agent_ended', message: /SIGKILL/ })
   assert.equal((await closed).code, 'agent_ended')
-  assert.deepEqual(readdirSync(temporary), [])
+  assert.deepEqual(fs.readdirSync(temporary), [])
 })
 
 test('attach finds the agent as the program does', async (t) => {
   const [runtime, temporary] = [folder(), folder()]
   const fallback = join(temporary, `grapevine-${process.getuid()}`)
-  mkdirSync(fallback, { mode: 0o700 })
+  fs.mkdirSync(fallback, { mode: 0o700 })
   const usual = await startAgent(t, { control: join(runtime, 'grapevine-9000.sock') })
   const other = await startAgent(t, { control: join(fallback, 'grapevine-2.sock') })
   setVariables(t, { XDG_RUNTIME_DIR: runtime, TMPDIR: temporary })
   assert.equal((await attach(t)).addr, usual.peer)
   setVariables(t, { GRAPEVINE_LISTEN: '127.0.0.1:1' })
   assert.equal((await attach(t)).addr, other.peer)
-  chmodSync(fallback, 0o777)
+  fs.chmodSync(fallback, 0o777)
   await assert.rejects(attach(t, { timeout: 200 }), { code: 'no_agent' })
   // A relative path stays valid for later connections.
   setVariables(t, { GRAPEVINE_CONTROL: 'grapevine-9000.sock' })
@@ -93,6 +93,24 @@ test('attach finds the agent as the program does', async (t) => {
   await node.set('k', 1)
   assert.equal((await node.watch('k').next()).value.peer, usual.peer)
   await assert.rejects(attach(t, { socket: 'x' }), /unknown option socket/)
+})
+
+test('attach refuses a socket that anyone could have planted', async (t) => {
+  if (process.geteuid() !== 0) return t.skip('needs root')
+  const shared = folder()
+  const [control, link] = ['s', 'link'].map((name) => join(shared, name))
+  await startAgent(t, { control })
+  fs.symlinkSync('s', link)
+  fs.chownSync(control, 65534, 0)
+  fs.chmodSync(shared, 0o777)
+  await attach(t, { control: link })
+  fs.chmodSync(shared, 0o1777)
+  for (const path of [control, link]) {
+    await assert.rejects(attach(t, { control: path, timeout: 200 }), /belongs to another user/)
+  }
+  fs.chownSync(control, 65534, 2000)
+  t.mock.method(process, 'getgroups', () => [2000])
+  await attach(t, { control })
 })
 
 test('variables select the same agent as in the CLI', async (t) => {
@@ -144,7 +162,7 @@ test('a key that would have no effect is refused', async (t) => {
 
 test('a node starts although TMPDIR is missing, or too long for a socket', async (t) => {
   const tooLong = join(folder(), 'x'.repeat(100))
-  mkdirSync(tooLong)
+  fs.mkdirSync(tooLong)
   setVariables(t, { TMPDIR: tooLong })
   await start(t)
   process.env.TMPDIR = '/nowhere'

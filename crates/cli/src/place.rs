@@ -1,6 +1,6 @@
-//! The default path of the control socket.
+//! Where the control socket is by default, and whether a socket can be trusted.
 
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, Metadata};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -8,7 +8,9 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use grapevine::DEFAULT_PORT;
+use grapevine::support::find_planted;
 use rustix::fs::{Access, access};
+use rustix::process::{getegid, getgroups};
 
 /// The longest path of a Unix socket on macOS and the BSDs. Linux allows four bytes more.
 const MAX_PATH_BYTES: usize = 103;
@@ -20,14 +22,16 @@ pub fn default_control(port: Option<u16>) -> PathBuf {
     let name = socket_name(port);
     let is_writable = |folder: &PathBuf| access(folder, Access::WRITE_OK | Access::EXEC_OK).is_ok();
     let runtime = runtime_folder().filter(is_writable);
-    let temporary = Some(std::env::temp_dir()).filter(is_writable).map(own_folder_in);
+    let is_trusted = |folder: &PathBuf| matches!(planted_part(folder), Ok(None));
+    let temporary =
+        Some(std::env::temp_dir()).filter(is_writable).filter(is_trusted).map(own_folder_in);
     // Once the agent has had to move there, it stays, because its clients do.
-    let home = folder_at_home().filter(|folder| check_control(&folder.join(&name)).is_ok());
+    let home = folder_at_home().filter(|folder| check_default(&folder.join(&name)).is_ok());
     let mut paths =
         runtime.into_iter().chain(home).chain(temporary).map(|folder| folder.join(&name));
     let usable = paths.find(|path| path.as_os_str().len() <= MAX_PATH_BYTES);
     let path = usable.unwrap_or_else(|| own_folder_in("/tmp").join(&name));
-    let is_taken = check_control(&path).is_err_and(|error| error.kind() != ErrorKind::NotFound);
+    let is_taken = check_default(&path).is_err_and(|error| error.kind() != ErrorKind::NotFound);
     folder_at_home().filter(|_| is_taken).map_or(path, |folder| folder.join(&name))
 }
 
@@ -127,7 +131,8 @@ fn runtime_folder() -> Option<PathBuf> {
 
 /// The directory to use if another user has taken the one in the temporary directory.
 fn folder_at_home() -> Option<PathBuf> {
-    std::env::var_os("HOME").map(own_folder_in).filter(|folder| folder.is_absolute())
+    let home = PathBuf::from(std::env::var_os("HOME")?);
+    (home.is_absolute() && home.is_dir()).then(|| own_folder_in(home))
 }
 
 /// Creates the directory for a default control socket.
@@ -143,12 +148,40 @@ pub fn prepare_default(control: &Path) -> Result<(), String> {
             _ => {}
         }
     }
-    check_control(control).map_err(|error| error.to_string())
+    check_default(control).map_err(|error| error.to_string())
+}
+
+/// Checks that a socket exists, and that another user can't be standing in for the agent. They
+/// could take its path whenever the agent is down, so check before every connection.
+pub fn check_control(control: &Path) -> io::Result<()> {
+    check_default(control)?;
+    let Some(part) = planted_part(control)? else { return Ok(()) };
+    Err(io::Error::other(format!(
+        "{} belongs to another user, and anyone could have put it there; if you trust it, connect \
+         as that user, or give it to one of your groups (not group 0)",
+        part.display()
+    )))
+}
+
+/// Returns the part of a socket's path that another user could have planted, if there is one.
+pub fn planted_part(path: &Path) -> io::Result<Option<PathBuf>> {
+    // This user may have no access to the parents of the working directory.
+    let working = std::env::current_dir().ok().filter(|it| path.is_relative() && it.exists());
+    find_planted(&working.unwrap_or_default().join(path), is_shared_on_purpose)
+}
+
+/// Whether another user's file in a directory that is open to all may lead to the agent. The
+/// containers of a pod share such a directory, but it lacks the sticky bit of `/tmp`.
+fn is_shared_on_purpose(file: &Metadata, directory: &Metadata) -> bool {
+    let is_sticky = directory.mode() & 0o1000 != 0;
+    let mut own_groups = getgroups().unwrap_or_default().into_iter().chain([getegid()]);
+    // On macOS and the BSDs, every file in `/tmp` inherits group 0.
+    let has_own_group = file.gid() != 0 && own_groups.any(|group| group.as_raw() == file.gid());
+    !is_sticky || has_own_group
 }
 
 /// Checks that a socket's directory exists and is private, if it is this user's default one.
-/// Another user can create that directory whenever it is missing, so check before every connection.
-pub fn check_control(control: &Path) -> io::Result<()> {
+fn check_default(control: &Path) -> io::Result<()> {
     let Some(folder) = control.parent().filter(|folder| folder.ends_with(own_folder_in(""))) else {
         return Ok(());
     };

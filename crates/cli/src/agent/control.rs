@@ -17,6 +17,7 @@ use crate::agent::quota::Client;
 use crate::agent::running::Agent;
 use crate::agent::{session, system};
 use crate::failure::Failure;
+use crate::place;
 use crate::protocol::{ReplyError, reply_line};
 
 /// How long to wait for a lock held by another starting agent, and how often to retry.
@@ -116,6 +117,10 @@ impl Control {
                 "cannot create the control socket {shown}: {error}; set --control to another path"
             ))
         };
+        if let Ok(Some(part)) = place::planted_part(&path) {
+            let problem = format!("{} belongs to another user", part.display());
+            return Err(failed(io::Error::other(problem)));
+        }
         let folder =
             path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         // Without the lock, two agents that start at the same time could remove each other's

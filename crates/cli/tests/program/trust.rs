@@ -1,7 +1,8 @@
 //! Empty security settings, and other users of the host.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use std::os::unix::fs::{PermissionsExt, chown, lchown, symlink};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -46,7 +47,7 @@ fn data_that_anyone_could_have_planted_is_refused() {
         let start = || Agent::start(&["--data-dir", path.to_str().unwrap()]);
         start().run(&["shared", "set", "k", "1"]).done();
         let part = folder.path().join(part);
-        if skip::unless(geteuid().is_root() && chown(&part, Some(NOBODY), None).is_ok(), "root") {
+        if skip::unless(give_away(&part), "root") {
             return;
         }
         fs::set_permissions(part.parent().unwrap(), Permissions::from_mode(0o1777)).unwrap();
@@ -56,6 +57,53 @@ fn data_that_anyone_could_have_planted_is_refused() {
         assert!(refusal_of(&link).contains("belongs to another user"));
         chown(&part, Some(0), None).unwrap();
         start().run(&["shared", "get", "k"]).done();
+    }
+}
+
+#[test]
+fn planted_link_is_refused_in_the_middle_of_a_chain() {
+    let [public, data] = [(); 2].map(|()| TempDir::new().unwrap());
+    let [own, planted] = ["own", "planted"].map(|name| public.path().join(name));
+    symlink("planted", &own).unwrap();
+    symlink(data.path(), &planted).unwrap();
+    if skip::unless(give_away(&planted), "root") {
+        return;
+    }
+    fs::set_permissions(public.path(), Permissions::from_mode(0o1777)).unwrap();
+    assert!(refusal_of(&own).contains("planted belongs to another user"));
+}
+
+#[test]
+fn socket_that_anyone_could_have_planted_is_refused() {
+    const GROUP: u32 = 2_000;
+    for part in ["s", "app"] {
+        let public = TempDir::new_in("/tmp").unwrap();
+        fs::create_dir(public.path().join("app")).unwrap();
+        let control = public.path().join(if part == "app" { "app/s" } else { "s" });
+        let agent = Process::start(agent_command(&[]).arg("--control").arg(&control));
+        agent.next_line();
+        let part = public.path().join(part);
+        if skip::unless(give_away(&part), "root") {
+            return;
+        }
+        let connect = |group| {
+            Process::start(program(&["members", "--control"]).arg(&control).gid(group)).end()
+        };
+        // This is how the containers of a pod share a directory.
+        fs::set_permissions(public.path(), Permissions::from_mode(0o777)).unwrap();
+        connect(0).done();
+        fs::set_permissions(public.path(), Permissions::from_mode(0o1777)).unwrap();
+        for group in [0, GROUP] {
+            assert!(connect(group).failed().contains("belongs to another user"));
+        }
+        for mut command in [program(&["members"]), agent_command(&[])] {
+            command.args(["--control", "s"]).current_dir(control.parent().unwrap());
+            assert!(
+                Process::start(&mut command).end().failed().contains("belongs to another user")
+            );
+        }
+        chown(&part, None, Some(GROUP)).unwrap();
+        connect(GROUP).done();
     }
 }
 
@@ -70,6 +118,10 @@ fn agent_whose_directory_is_taken_moves_home_for_good() {
         Process::start(command.env("GRAPEVINE_BIND", &bind).env_remove("XDG_RUNTIME_DIR"))
     };
     fs::write(&taken, "").unwrap();
+    let mut homeless = program(&["members"]);
+    homeless.env("HOME", "/nonexistent").env("TMPDIR", temporary.path());
+    homeless.env("GRAPEVINE_BIND", &bind).env_remove("XDG_RUNTIME_DIR");
+    assert!(Process::start(&mut homeless).end().failed().contains("is not private"));
     for _ in 0..2 {
         let agent = start(agent_command(&["--bind", &bind]));
         assert!(agent.next_line().contains(home.path().to_str().unwrap()));
@@ -77,6 +129,10 @@ fn agent_whose_directory_is_taken_moves_home_for_good() {
         start(program(&["leave"])).end().done();
         agent.end();
     }
+}
+
+fn give_away(path: &Path) -> bool {
+    geteuid().is_root() && lchown(path, Some(NOBODY), None).is_ok()
 }
 
 fn refusal_of(data_dir: &Path) -> String {
