@@ -3,9 +3,10 @@
 import os
 import pathlib
 
+import pytest
 from conftest import LONG, code_of
 
-from grapevine import Node, _link, attach
+from grapevine import Error, Node, _link, attach
 
 
 def test_empty_security_settings_are_refused(monkeypatch):
@@ -13,6 +14,11 @@ def test_empty_security_settings_are_refused(monkeypatch):
         assert code_of(Node, listen="127.0.0.1:0", pin=pin) == "config"
     monkeypatch.setenv("GRAPEVINE_KEY_FILE", "")
     assert code_of(Node) == "config"
+
+
+def test_pin_has_to_be_text():
+    with pytest.raises(Error, match="as a string"):
+        Node(listen="127.0.0.1:0", pin={"role": "api"})
 
 
 def test_default_directory_has_to_be_private(agent):

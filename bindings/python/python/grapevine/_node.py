@@ -603,6 +603,8 @@ def _texts(settings: Mapping[str, Any], dumps: Callable[[Any], str]) -> Iterator
         if name == "pin" and not (value and all(value)):
             raise Error("config", "pin: give a pattern, or leave it out to allow every action")
         if isinstance(value, Mapping):
+            if name == "pin":
+                raise Error("config", 'pin: write the pattern as a string, like "role:api"')
             if name == "set" and any("=" in key for key in value):
                 raise ValueError("a key in `set` can't contain `=`; set it after the node starts")
             if name == "set":
