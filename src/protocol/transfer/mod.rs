@@ -20,7 +20,7 @@ use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
-use crate::protocol::departures::RETENTION;
+use crate::protocol::departures::{COUNT_KEY, RETENTION};
 use crate::protocol::path::{Path, RoundTrip, Sender};
 use crate::protocol::state::{Member, Members, Progress};
 use crate::protocol::wire::{
@@ -110,7 +110,9 @@ impl Transfer {
             Target::Entries(entries) => {
                 let is_server_exhausted = self.window.is_complete() && !asks_helper;
                 if is_server_exhausted {
-                    entries.retain(|owner| is_worth_asking(&cx.members, owner, &self.server));
+                    entries.retain(|owner| {
+                        is_worth_asking(&cx.members, owner, &self.server, &self.window)
+                    });
                 }
                 let Some(owner) = entries.owners().next() else { return Step::End };
                 if is_server_exhausted {
@@ -368,7 +370,7 @@ impl Transfers {
         let mut transfer = self.running.swap_remove(index);
         measure_round_trip(cx, &mut transfer.window, id);
         transfer.window.rejected(id);
-        transfer.window.cancel_requests();
+        transfer.window.cancel_server_of(id);
         self.go_on(cx, transfer, Some(cx.source(sender)));
         Ok(())
     }
@@ -712,11 +714,20 @@ fn other_server(cx: &mut Context, transfer: &Transfer) -> Option<Path> {
         // Another member may have the value by now. The request keeps its place in the queue.
         return random_server(cx);
     }
+    if transfer.window.is_queued()
+        && let Some(publisher) =
+            transfer.owner().filter(|owner| is_live_publisher(&cx.members, *owner))
+    {
+        // A publisher only slows down if it sees that members are falling behind, but it can't
+        // serve all of them. So it gets every other request.
+        let has_had_its_turn = transfer.server.to == publisher.socket_addr();
+        return if has_had_its_turn { random_server(cx) } else { Some(cx.path_to(publisher)) };
+    }
     // After unanswered requests, alternate between the owner, which has everything, and random
     // members, so that the owner isn't swamped. A leaving owner still counts, because it stays
     // until its peers have its map.
     let failures = transfer.window.failures()?;
-    let is_owners_turn = failures % 2 == 0;
+    let is_owners_turn = failures % 2 == 0 || transfer.window.is_final_attempt();
     if is_owners_turn
         && let Some(owner) = transfer.owner()
         && matches!(cx.members.state(owner), Some(MemberState::Alive | MemberState::Left))
@@ -732,14 +743,20 @@ fn random_server(cx: &mut Context) -> Option<Path> {
 }
 
 /// Whether to ask an owner for the rest of its map after `server` has sent everything it has. This
-/// is only worthwhile for a map that is arriving for the first time, because under overload, other
-/// members' copies may never be complete.
-fn is_worth_asking(members: &Members, owner: PeerAddr, server: &Path) -> bool {
+/// is worthwhile for a map that is arriving for the first time, because under overload, other
+/// members' copies may never be complete. It is also worthwhile if `server` only stood in for the
+/// owner, which may be busy or far away.
+fn is_worth_asking(members: &Members, owner: PeerAddr, server: &Path, window: &Window) -> bool {
     let is_incomplete = |member: &Member| {
         member.is_arriving() && member.progress().max_version < member.map().owner_version
     };
     let can_be_asked = owner.socket_addr() != server.to && members.is_alive(owner);
-    can_be_asked && members.get(owner).is_some_and(is_incomplete)
+    can_be_asked && (window.has_asked(owner) || members.get(owner).is_some_and(is_incomplete))
+}
+
+fn is_live_publisher(members: &Members, owner: PeerAddr) -> bool {
+    let has_published = |member: &Member| member.map().get(COUNT_KEY).is_some();
+    members.is_alive(owner) && members.get(owner).is_some_and(has_published)
 }
 
 fn is_arriving(members: &Members, owner: PeerAddr) -> bool {

@@ -32,6 +32,9 @@ const MAX_OCCUPANCY: Duration = Duration::from_millis(200);
 /// A transfer gives up after this many consecutive requests without progress. It also accepts late
 /// answers to this many earlier requests.
 const MAX_ATTEMPTS: u32 = 10;
+/// The last of those requests waits at least this long. Timeouts follow the round trip to a typical
+/// peer, so all the others may end before a distant server's first answer arrives.
+const FINAL_WAIT: Duration = Duration::from_secs(2);
 /// The minimum wait for reordered datagrams. The wait is a quarter of a round trip if that is
 /// longer (RFC 8985, section 7.1).
 const MIN_REORDERING: Duration = Duration::from_millis(3);
@@ -170,6 +173,17 @@ impl Window {
         self.requests.iter().any(|request| request.id == id)
     }
 
+    /// Whether one of the recent requests went to this server.
+    pub(super) fn has_asked(&self, server: PeerAddr) -> bool {
+        self.requests.iter().any(|request| request.server == server)
+    }
+
+    /// Stops accepting answers from the server that got this request.
+    pub(super) fn cancel_server_of(&mut self, id: u32) {
+        let server = self.requests.iter().find(|request| request.id == id).map(|it| it.server);
+        self.requests.retain(|request| Some(request.server) != server);
+    }
+
     /// Stops accepting answers to any request sent so far.
     pub(crate) fn cancel_requests(&mut self) {
         self.requests.clear();
@@ -196,6 +210,9 @@ impl Window {
         self.answer = Answer::default();
         self.requested = now;
         self.wait(now, round_trip.timeout());
+        if self.is_final_attempt() {
+            self.deadline = self.deadline.max(now + FINAL_WAIT);
+        }
     }
 
     /// The limits on the answer to the last request.
@@ -378,6 +395,11 @@ impl Window {
     /// Whether the server has put off its answer to the last request.
     pub(super) fn is_postponed(&self) -> bool {
         self.answer.is_queued || self.answer.is_promised
+    }
+
+    /// Whether one more request without progress ends the transfer.
+    pub(super) fn is_final_attempt(&self) -> bool {
+        self.attempts + 1 == MAX_ATTEMPTS
     }
 
     /// Whether the last attempt made no progress.
