@@ -34,6 +34,8 @@ const MAX_PAUSE_INTERVALS: usize = 30;
 const QUIET_INTERVALS: u32 = 2;
 /// A routine comparison lets the pulls of announced records go first for this many intervals.
 const YIELDING_INTERVALS: u32 = 10;
+/// A peer loses its place in line after this many intervals without a heartbeat.
+const SILENT_INTERVALS: u32 = 3;
 /// A join waits for an established member's table until none has been heard for this many
 /// intervals.
 const SOURCE_INTERVALS: u32 = 30;
@@ -62,6 +64,13 @@ struct Candidate {
     handover: Option<Handover>,
 }
 
+/// A peer whose sum has differed in all of its recent heartbeats.
+#[derive(Debug)]
+struct Difference {
+    since: Instant,
+    latest: Candidate,
+}
+
 #[derive(Debug)]
 struct Running {
     pull: Pull,
@@ -76,6 +85,9 @@ pub(crate) struct Repair {
     running: Vec<Running>,
     announced: Vec<Announced>,
     waiting: Vec<Candidate>,
+    /// The peers in line for a routine comparison, oldest difference first. Agreeing with some
+    /// peers says nothing about the others, which may have been across a partition.
+    differences: Vec<Difference>,
     /// Whether anything has happened that may allow a new pull to start.
     has_changed: bool,
     next_routine: Instant,
@@ -130,13 +142,11 @@ impl Repair {
     ) {
         let is_established = !heartbeat.is_joining;
         if has_all_of(&cx.table, heartbeat.table_sum) {
+            self.differences.retain(|old| old.latest.path.to != cx.source(sender).to);
             let lacks_table_too = heartbeat.table_sum == 0 && cx.awaits_table;
             if is_established && !lacks_table_too {
                 self.has_compared = true;
                 self.complete_at = Some(cx.now);
-            }
-            if heartbeat.table_sum != 0 {
-                self.next_routine = self.next_routine.max(cx.now);
             }
             return;
         }
@@ -144,14 +154,12 @@ impl Repair {
             self.has_source_until = cx.now + cx.config.interval * SOURCE_INTERVALS;
         }
         let is_urgent = is_joining || cx.awaits_table;
-        let is_due = if is_urgent {
-            self.waiting.len() < MAX_WAITING_FOR_JOIN
-        } else {
-            is_established && self.is_routine_due(cx.now, cx.config.interval)
-        };
-        if is_due {
-            let candidate = Candidate::new(cx, sender, heartbeat.table_sum);
-            self.add(Candidate { is_urgent, is_established, ..candidate });
+        let candidate = Candidate::new(cx, sender, heartbeat.table_sum);
+        let candidate = Candidate { is_urgent, is_established, ..candidate };
+        if is_urgent && self.waiting.len() < MAX_WAITING_FOR_JOIN {
+            self.add(candidate);
+        } else if !is_urgent && is_established {
+            self.line_up(candidate, cx.config.interval);
         }
     }
 
@@ -295,9 +303,26 @@ impl Repair {
         self.running.iter().flat_map(|running| &running.candidate).chain(&self.waiting)
     }
 
+    /// Puts a peer in line, and compares with the first in line if that is due.
+    fn line_up(&mut self, latest: Candidate, interval: Duration) {
+        let now = latest.added;
+        self.differences.retain(|old| now - old.latest.added < interval * SILENT_INTERVALS);
+        let is_same = |old: &&mut Difference| old.latest.path.to == latest.path.to;
+        if let Some(old) = self.differences.iter_mut().find(is_same) {
+            old.latest = latest;
+        } else if self.differences.len() < MAX_WAITING {
+            self.differences.push(Difference { since: now, latest });
+        }
+        if self.is_routine_due(now, interval) {
+            let first = self.differences.remove(0);
+            self.add(first.latest);
+        }
+    }
+
     fn is_routine_due(&self, now: Instant, interval: Duration) -> bool {
+        let Some(first) = self.differences.first() else { return false };
         let intervals = if self.running.is_empty() { 0 } else { YIELDING_INTERVALS };
-        now >= self.next_routine + interval * intervals
+        now >= self.next_routine.max(first.since) + interval * intervals
             && !self.candidates().any(Candidate::is_whole)
     }
 
@@ -320,15 +345,24 @@ impl Repair {
     fn advance(&mut self, cx: &mut Context) {
         for index in (0..self.running.len()).rev() {
             let is_urgent = self.is_urgent(&self.running[index]);
-            let are_others_waiting = !self.waiting.is_empty() || !self.announced.is_empty();
+            let is_in_the_way = self.is_in_the_way(&self.running[index].pull);
             let pull = &mut self.running[index].pull;
-            let is_in_the_way = are_others_waiting && pull.failures() >= IMPATIENT_AFTER;
             let status = if is_in_the_way { Status::Failed } else { pull.advance(cx, is_urgent) };
             if status != Status::Running {
                 let ended = self.running.swap_remove(index);
                 self.end(cx, &ended, status);
             }
         }
+    }
+
+    /// Whether a pull gets no answer while other peers are waiting. Its own peer doesn't count,
+    /// because starting over would discard the answers of a peer that is just far away.
+    fn is_in_the_way(&self, pull: &Pull) -> bool {
+        let compared = self.waiting.iter().map(|candidate| candidate.path);
+        let mut waiting = compared.chain(self.announced.iter().map(|announced| announced.source));
+        let is_other =
+            |path: Path| path.to != pull.server.to || path.receiver != pull.server.receiver;
+        pull.failures() >= IMPATIENT_AFTER && waiting.any(is_other)
     }
 
     /// Whether a pull is an urgent comparison, or keeps one waiting.

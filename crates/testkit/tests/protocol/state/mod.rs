@@ -1,5 +1,6 @@
 //! The shared state: keys and TTLs, and how changes spread by rumors and transfers.
 
+mod distant_members;
 mod exchanges;
 mod keys;
 mod large_state;
