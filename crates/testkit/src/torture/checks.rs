@@ -327,9 +327,10 @@ impl Run<'_> {
 
     fn check_who_starts_the_cluster(&mut self, id: usize) {
         let process = &self.processes[id];
-        if process.seeds.is_empty()
-            || !process.node.members(&MemberFilter::all().without_self()).is_empty()
-        {
+        // A peer with the same name is forgotten as soon as it leaves.
+        let has_met_a_peer = process.forgotten.keys().any(|other| *other != id)
+            || !process.node.members(&MemberFilter::all().without_self()).is_empty();
+        if process.seeds.is_empty() || has_met_a_peer {
             return;
         }
         let may_be_own_address = |seed: &String| match seed.parse::<PeerAddr>() {

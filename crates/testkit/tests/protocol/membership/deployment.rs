@@ -249,6 +249,19 @@ fn join_of_a_running_node_merges_two_clusters() {
 }
 
 #[test]
+fn newcomer_on_the_callers_side_does_not_confirm_a_join() {
+    each_seed(|sim| {
+        let nodes = cluster(sim, "a", 2, |builder| builder);
+        let start_beside = |node: &Node| sim.start(Node::builder().seed(node.addr())).unwrap();
+        let [near, far] = [&nodes[0], &nodes[1]].map(start_beside);
+        sim.cut(&[nodes[0].addr(), near.addr()], &[nodes[1].addr(), far.addr()]);
+        // The seed still counts as alive, but the caller can't learn about `far`.
+        let joined = nodes[0].join([nodes[1].addr()], ms(10_000));
+        assert!(matches!(joined, Err(Error::NotJoined(_))), "{joined:?}");
+    });
+}
+
+#[test]
 fn error_of_a_join_says_what_happened_at_each_seed() {
     let sim = checked_sim(1);
     let other = sim.start(Node::builder().cluster("test")).unwrap();

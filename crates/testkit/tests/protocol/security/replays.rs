@@ -2,6 +2,7 @@
 //! members, to the sender, after a restart, and after a peer was forgotten. This changes nothing,
 //! with encryption or without.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -60,12 +61,14 @@ fn some(recording: &Recording) -> impl Iterator<Item = &(PeerAddr, SocketAddr, V
 }
 
 /// The state of a node that a datagram could change, without the counters.
+///
+/// A node keeps nothing about strangers. So the replay of a datagram from before the sender was a
+/// member can still fill in its request ID, or a missing token.
 fn state(sim: &Engine, at: PeerAddr) -> String {
     let node = sim.core(at).unwrap();
     let members = node.members().iter().map(|(peer, member)| {
         let contact = &member.contact;
-        let address =
-            (contact.token, contact.validated_until, contact.requests, &contact.elsewhere);
+        let address = (contact.validated_until, &contact.elsewhere);
         let record = (member.record(peer), member.state(), member.since());
         format!("{record:?}\n{address:?}\n{:?}\n", member.map())
     });
@@ -73,11 +76,18 @@ fn state(sim: &Engine, at: PeerAddr) -> String {
     format!("{:?}\n{:?}\n{members}", node.members().own_record(), node.members().own())
 }
 
+fn tokens(sim: &Engine, at: PeerAddr) -> BTreeSet<String> {
+    let members = sim.core(at).unwrap().members().iter();
+    members.filter_map(|(peer, it)| Some(format!("{peer}: {:?}", it.contact.token?))).collect()
+}
+
 /// Hands a recorded datagram to a node, from this address. Checks that the state stays the same,
 /// and that the reply is small.
 fn changes_nothing(sim: &mut Engine, at: PeerAddr, from: SocketAddr, datagram: &[u8]) {
     let (before, events) = (state(sim, at), sim.events(at).len());
+    let old_tokens = tokens(sim, at);
     let replies = sim.inject(at, from, datagram).unwrap();
+    assert!(old_tokens.is_subset(&tokens(sim, at)), "at {at}, from {from}: a token has changed");
     let after = state(sim, at);
     let changed = before.lines().zip(after.lines()).find(|(before, after)| before != after);
     assert!(before == after, "at {at}, from {from}: {changed:?}");

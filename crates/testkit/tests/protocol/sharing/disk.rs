@@ -329,7 +329,8 @@ fn small_writes_to_a_large_table_cause_little_io() {
     let (_, rate) = measure("steady", &|_| sim.run_for(secs(1)));
     assert!(rate < 60_000);
     let (latency, rate) = measure("loop", &|write| write.wait_replicated(secs(2)).unwrap());
-    assert!(latency < ms(40) && rate < 2_500_000);
+    // A snapshot holds writers up for a second at most, so one of 16 MB comes on top of the limit.
+    assert!(latency < ms(40) && rate < sized(2_500_000, 4_000_000));
 }
 
 #[test]
