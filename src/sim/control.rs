@@ -13,6 +13,7 @@ use crate::sim::disk::DiskFaults;
 use crate::sim::dns::DnsFaults;
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::host::{Host, Suspension};
+use crate::sim::link::Link;
 use crate::sim::network::{Faults, Scope};
 use crate::sim::{Cause, Engine};
 
@@ -229,6 +230,13 @@ impl Engine {
     /// distance, so [`Engine::calm`] doesn't clear them.
     pub fn connect_sites(&mut self, from: usize, to: usize, faults: Faults) {
         self.network.between_sites.insert((from, to), faults);
+    }
+
+    /// Sets the links of the host at this address. [`Engine::calm`] doesn't clear them.
+    pub fn set_links(&mut self, host: PeerAddr, uplink: Link, downlink: Link) {
+        self.trace.line(self.now, host, format_args!("links {uplink:?} {downlink:?}"));
+        self.network.uplinks.entry(host).or_default().0 = uplink;
+        self.network.downlinks.entry(host).or_default().0 = downlink;
     }
 
     /// Clears all delays and other faults between sites.

@@ -210,7 +210,7 @@ impl Engine {
         match wake {
             Some((at, peer)) if at <= arrival => self.wake(peer),
             _ => {
-                if let Some(datagram) = self.network.take_next() {
+                if let Some(datagram) = self.network.take_next(&mut self.statistics) {
                     self.arrive(datagram);
                 }
             }

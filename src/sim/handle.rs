@@ -17,7 +17,7 @@ use crate::node::backend::{Backend, Simulated};
 use crate::node::{Builder, Node};
 use crate::protocol::{Core, Output};
 use crate::runtime::subscription::{Subscribers, Subscription};
-use crate::sim::{Cause, DiskFaults, DnsFaults, Engine, Faults, Scope};
+use crate::sim::{Cause, DiskFaults, DnsFaults, Engine, Faults, Link, Scope};
 use crate::sync::Mutex;
 
 /// A simulated network that runs on virtual time. Clones refer to the same simulation.
@@ -125,6 +125,14 @@ impl Sim {
         let engine = &mut *self.engine();
         engine.steps += 1;
         engine.faults_in(engine.steps, scope, faults);
+    }
+
+    /// Puts the host at this address behind a slow or long [`Link`] in each direction.
+    ///
+    /// The links belong to the address, so you can set them before a node starts there. They
+    /// outlast restarts and [`Sim::heal`].
+    pub fn set_links(&self, host: PeerAddr, uplink: Link, downlink: Link) {
+        self.engine().set_links(host, uplink, downlink);
     }
 
     /// Sets the addresses that a seed's hostname resolves to. With an empty list, lookups fail.

@@ -40,6 +40,7 @@ mod engine;
 mod handle;
 mod host;
 mod intruder;
+mod link;
 mod monitor;
 mod network;
 mod statistics;
@@ -50,6 +51,7 @@ use crate::node::Node;
 pub use disk::DiskFaults;
 pub use dns::DnsFaults;
 pub use handle::Sim;
+pub use link::Link;
 pub use network::{Faults, Scope};
 
 pub(crate) use internals::*;

@@ -8,10 +8,9 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::sim::draws::{Draws, Purpose};
+use crate::sim::link::{Link, Queue};
 use crate::sim::statistics::Statistics;
 
-/// The longest backlog on a slow link, measured in sending time. Any more datagrams are dropped.
-const MAX_BACKLOG: Duration = Duration::from_secs(1);
 /// The time after which a replayed datagram arrives again.
 pub const REPLAY_AFTER: Range<Duration> = Duration::from_secs(5)..Duration::from_secs(90);
 
@@ -50,8 +49,9 @@ pub struct Faults {
     /// The size limit for datagrams in bytes, or `None` for no limit. Larger datagrams are dropped,
     /// as on a path with a small MTU.
     pub largest: Option<usize>,
-    /// The bandwidth of each link, or `None` for no limit. Datagrams that would be queued for more
-    /// than a second are dropped.
+    /// The bandwidth from each node to each other node, or `None` for no limit. Datagrams that would
+    /// be queued for more than a second are dropped. To limit all of a host's traffic together, use
+    /// a [`Link`].
     pub bytes_per_second: Option<u64>,
 }
 
@@ -201,6 +201,20 @@ pub(super) struct Datagram {
     pub(super) sent: Instant,
 }
 
+impl Datagram {
+    /// The size of the IP packet.
+    fn packet_size(&self) -> usize {
+        self.bytes.len() + if self.to.is_ipv4() { 28 } else { 48 }
+    }
+}
+
+/// Where a datagram in transit arrives next.
+#[derive(Clone, Copy)]
+enum Stop {
+    Downlink,
+    Host,
+}
+
 pub(super) struct Network {
     seed: u64,
     pub(super) faults: Faults,
@@ -211,10 +225,13 @@ pub(super) struct Network {
     pub(super) between_sites: BTreeMap<(usize, usize), Faults>,
     /// The `(sender, receiver)` pairs whose datagrams are dropped.
     pub(super) cuts: BTreeSet<(PeerAddr, PeerAddr)>,
-    flying: BTreeMap<(Instant, u64), Datagram>,
+    /// The links of the hosts that have been given any.
+    pub(super) uplinks: BTreeMap<PeerAddr, (Link, Queue)>,
+    pub(super) downlinks: BTreeMap<PeerAddr, (Link, Queue)>,
+    flying: BTreeMap<(Instant, u64), (Datagram, Stop)>,
     sent: u64,
-    /// When each slow link will have drained its queue.
-    busy: BTreeMap<(PeerAddr, PeerAddr), Instant>,
+    /// The queues for [`Faults::bytes_per_second`], by sender and receiver.
+    queues: BTreeMap<(PeerAddr, PeerAddr), Queue>,
 }
 
 impl Network {
@@ -226,9 +243,11 @@ impl Network {
             sites: BTreeMap::new(),
             between_sites: BTreeMap::new(),
             cuts: BTreeSet::new(),
+            uplinks: BTreeMap::new(),
+            downlinks: BTreeMap::new(),
             flying: BTreeMap::new(),
             sent: 0,
-            busy: BTreeMap::new(),
+            queues: BTreeMap::new(),
         }
     }
 
@@ -237,8 +256,14 @@ impl Network {
         self.flying.first_key_value().map(|((at, _), _)| *at)
     }
 
-    pub(super) fn take_next(&mut self) -> Option<Datagram> {
-        self.flying.pop_first().map(|(_, datagram)| datagram)
+    /// Takes the next datagram, unless it has only got as far as its receiver's downlink.
+    pub(super) fn take_next(&mut self, statistics: &mut Statistics) -> Option<Datagram> {
+        let ((now, _), (datagram, stop)) = self.flying.pop_first()?;
+        let downlink = self.downlinks.get_mut(&datagram.to.into());
+        let (Stop::Downlink, Some((link, queue))) = (stop, downlink) else { return Some(datagram) };
+        let delay = cross(now, link, queue, datagram.packet_size(), statistics)?;
+        self.fly(now + delay, datagram, Stop::Host);
+        None
     }
 
     /// Sends a datagram, applying faults that are drawn from the machine and datagram numbers.
@@ -252,6 +277,14 @@ impl Network {
         let from = PeerAddr::from(datagram.from);
         let to = PeerAddr::from(datagram.to);
         statistics.datagrams += 1;
+        let now = datagram.sent;
+        let mut queued = Duration::ZERO;
+        // A datagram takes up room on the uplink, even if it is lost later.
+        if let Some((link, queue)) = self.uplinks.get_mut(&from) {
+            let size = datagram.packet_size();
+            let Some(delay) = cross(now, link, queue, size, statistics) else { return };
+            queued += delay;
+        }
         if self.cuts.contains(&(from, to)) {
             if self.cuts.contains(&(to, from)) {
                 statistics.cut += 1;
@@ -267,17 +300,16 @@ impl Network {
             statistics.lost += 1;
             return;
         }
-        let now = datagram.sent;
-        let Some(queued) = self.queue(now, from, to, datagram.bytes.len(), &faults) else {
-            statistics.overflowed += 1;
-            return;
-        };
-        if !queued.is_zero() {
-            statistics.slowed += 1;
+        if let Some(rate) = faults.bytes_per_second {
+            let link = Link::UNLIMITED.with_bytes_per_second(rate);
+            let queue = self.queues.entry((from, to)).or_default();
+            let size = datagram.bytes.len();
+            let Some(delay) = cross(now + queued, &link, queue, size, statistics) else { return };
+            queued += delay;
         }
         if let Some(mut rng) = draws.happens(Purpose::Replay, faults.replay) {
             statistics.replayed += 1;
-            self.fly(now + between(&REPLAY_AFTER, rng.f64()), datagram.clone());
+            self.fly(now + between(&REPLAY_AFTER, rng.f64()), datagram.clone(), Stop::Downlink);
         }
         let is_duplicated = draws.happens(Purpose::Duplication, faults.duplication).is_some();
         let duplicate = is_duplicated.then(|| datagram.clone());
@@ -303,12 +335,12 @@ impl Network {
         if delay > Faults::NONE.delay.end {
             statistics.delayed += 1;
         }
-        self.fly(datagram.sent + delay, datagram);
+        self.fly(datagram.sent + delay, datagram, Stop::Downlink);
     }
 
-    fn fly(&mut self, arrival: Instant, datagram: Datagram) {
+    fn fly(&mut self, arrival: Instant, datagram: Datagram, stop: Stop) {
         self.sent += 1;
-        self.flying.insert((arrival, self.sent), datagram);
+        self.flying.insert((arrival, self.sent), (datagram, stop));
     }
 
     fn faults_between(&self, from: PeerAddr, to: PeerAddr) -> Faults {
@@ -326,26 +358,23 @@ impl Network {
         }
         faults
     }
+}
 
-    /// Returns how long a datagram waits for a slow link. `None` if the queue is full.
-    fn queue(
-        &mut self,
-        now: Instant,
-        from: PeerAddr,
-        to: PeerAddr,
-        len: usize,
-        faults: &Faults,
-    ) -> Option<Duration> {
-        let Some(rate) = faults.bytes_per_second else { return Some(Duration::ZERO) };
-        let busy = self.busy.entry((from, to)).or_insert(now);
-        let start = (*busy).max(now);
-        let end = start + Duration::from_secs_f64(len as f64 / rate.max(1) as f64);
-        if end - now > MAX_BACKLOG {
-            return None;
-        }
-        *busy = end;
-        Some(end - now)
+/// Returns how long `bytes` take to cross a link, or `None` if its queue is full.
+fn cross(
+    now: Instant,
+    link: &Link,
+    queue: &mut Queue,
+    bytes: usize,
+    statistics: &mut Statistics,
+) -> Option<Duration> {
+    let delay = queue.cross(now, link, bytes);
+    if delay.is_none() {
+        statistics.overflowed += 1;
+    } else if link.bytes_per_second.is_some() {
+        statistics.slowed += 1;
     }
+    delay
 }
 
 fn damage(bytes: &mut Vec<u8>, draws: Draws, faults: &Faults, statistics: &mut Statistics) {
