@@ -13,8 +13,9 @@ use crate::lock::{Mutex, MutexGuard, Oneshot};
 use crate::net::budget::MemoryBudget;
 use crate::net::encryption::{Keys, Protection};
 use crate::net::handshake;
-use crate::net::lines::{Ending, Line, LineRefused, Lines};
+use crate::net::lines::{Ending, Line, Lines};
 use crate::net::outbox::{Outbox, Unsent};
+use crate::net::pieces::LineRefused;
 use crate::seneca::{self, NoResponse, Response, WireError};
 use crate::stats::{Counters, read};
 use crate::sync::{self, AtomicBool, AtomicU64, Ordering};
@@ -144,7 +145,7 @@ impl Connection {
         {
             counters.refuse("unauthentic_handshake", Some(addr), error);
         }
-        let handshake = handshake?;
+        let mut handshake = handshake?;
         let mut clock = ProviderClock::default();
         if is_member {
             // A member starts the clock before it answers the handshake.
@@ -161,13 +162,15 @@ impl Connection {
             version: AtomicU64::new(handshake.version),
             common: common.clone(),
         });
-        if let Some(session) = handshake.session {
+        if handshake.is_with_node {
+            connection.outbox.split_long_lines();
+        }
+        if let Some(session) = handshake.session.take() {
             connection.outbox.seal(session);
             // The first frame, an empty line, proves that the handshake wasn't replayed.
             let _ = connection.outbox.send(b"\n", sync::now());
         }
-        let mut lines =
-            Lines::new(handshake.incoming, config.message_bytes, config.line_time, &common.budget);
+        let mut lines = Lines::new(handshake, config, &common.budget);
         let reader = connection.clone();
         threads::spawn("provider", move || {
             let problem = reader.read(&mut lines, addr);

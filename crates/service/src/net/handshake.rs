@@ -30,6 +30,8 @@ pub(crate) struct Handshake {
     /// When the connection's clock started. A provider takes this before it answers the handshake
     /// and a caller afterward, so the caller never overestimates the provider's clock.
     pub(crate) started: Instant,
+    /// Whether the other side is a Grapevine node, rather than Seneca or another outsider.
+    pub(crate) is_with_node: bool,
 }
 
 /// When a connection was accepted, and the state of the keyring at that time.
@@ -53,6 +55,7 @@ impl Handshake {
             protection: Protection::Plain,
             version,
             started: sync::now(),
+            is_with_node: false,
         }
     }
 
@@ -63,7 +66,14 @@ impl Handshake {
         protection: Protection,
     ) -> Handshake {
         let incoming = Incoming::sealed(stream, session.clone());
-        Handshake { incoming, session: Some(session), protection, version, started: sync::now() }
+        Handshake {
+            incoming,
+            session: Some(session),
+            protection,
+            version,
+            started: sync::now(),
+            is_with_node: true,
+        }
     }
 }
 
@@ -97,7 +107,7 @@ pub(crate) fn initiate(
             "it refused a connection without encryption; give both nodes the same keys, or none";
         sockets::read_by(stream, &mut [0; EMPTY_LINE.len()], deadline)
             .map_err(|error| explain(error, refused))?;
-        return Ok(Handshake::plain(stream, version, &[]));
+        return Ok(Handshake { is_with_node: true, ..Handshake::plain(stream, version, &[]) });
     };
     sockets::write_by(stream, &hello, deadline)?;
     let mut answer = [0; MESSAGE_BYTES];
@@ -161,8 +171,9 @@ fn answer_plain(
                        or set `listen_plain`";
         return Err(Some(Refused { reason: "plain_connection", problem }));
     };
-    let handshake = Handshake::plain(stream, version, ahead);
+    let mut handshake = Handshake::plain(stream, version, ahead);
     if ahead.starts_with(&EMPTY_LINE) {
+        handshake.is_with_node = true;
         write(stream, &EMPTY_LINE, deadline)?;
     }
     Ok(handshake)

@@ -5,9 +5,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::config::ServiceConfig;
 use crate::json::replace_lone_surrogates;
 use crate::net::budget::{MemoryBudget, Reservation, SMALL};
 use crate::net::frames::Incoming;
+use crate::net::handshake::Handshake;
+use crate::net::pieces::{self, Assembly, LineRefused, PIECE};
 use crate::sync;
 
 /// The initial size of the buffer, in bytes. Idle connections keep up to [`SMALL`].
@@ -25,15 +28,6 @@ pub(crate) enum Line<'a> {
     Beginning(&'a [u8], LineRefused),
     /// No line arrived for a while. The caller can check whether the connection may stay open.
     None,
-}
-
-/// The reason for refusing a line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LineRefused {
-    /// The line is longer than allowed.
-    TooLong,
-    /// The memory budget for long lines is used up.
-    NoMemory,
 }
 
 /// Why there are no more lines.
@@ -64,19 +58,23 @@ pub(crate) struct Lines {
     begun: Option<Instant>,
     /// Whether the rest of the incomplete line is skipped.
     skipping: bool,
+    /// Only other nodes may send a line in pieces.
+    accepts_pieces: bool,
+    assembly: Assembly,
 }
 
 impl Lines {
-    /// Creates the reader. Reads of `incoming` must have a timeout, so that slow lines are
+    /// Creates the reader. Reads of the connection must have a timeout, so that slow lines are
     /// noticed.
     pub(crate) fn new(
-        incoming: Incoming,
-        limit: usize,
-        time: Duration,
+        handshake: Handshake,
+        config: &ServiceConfig,
         budget: &Arc<MemoryBudget>,
     ) -> Lines {
+        let limit = config.message_bytes;
+        let time = config.line_time;
         Lines {
-            incoming,
+            incoming: handshake.incoming,
             limit,
             time,
             buffer: Vec::new(),
@@ -86,18 +84,30 @@ impl Lines {
             end: 0,
             begun: None,
             skipping: false,
+            accepts_pieces: handshake.is_with_node,
+            assembly: Assembly::new(limit, BUDGET_TIMEOUT.min(time), budget),
         }
     }
 
     /// Returns the next non-empty line, without its line ending.
     pub(crate) fn next(&mut self) -> Result<Line<'_>, Ending> {
         loop {
+            self.assembly.free_if_done();
             if let Some(line) = self.take_buffered_line() {
-                if line.len() > self.limit {
-                    return Ok(self.beginning(line, LineRefused::TooLong));
+                if self.accepts_pieces && pieces::is_piece(&self.buffer[line.clone()]) {
+                    match self.assembly.add(&self.buffer[line]) {
+                        Ok(false) => continue,
+                        Ok(true) => return Ok(whole(self.assembly.line())),
+                        Err(refused) => return Ok(beginning(self.assembly.line(), refused)),
+                    }
                 }
-                replace_lone_surrogates(&mut self.buffer[line.clone()]);
-                return Ok(Line::Whole(&self.buffer[line]));
+                if line.len() > self.limit {
+                    return Ok(beginning(&self.buffer[line], LineRefused::TooLong));
+                }
+                return Ok(whole(&mut self.buffer[line]));
+            }
+            if self.assembly.is_overdue(self.time) {
+                return Err(Ending::TooSlow);
             }
             if self.skipping {
                 self.start = self.end;
@@ -106,7 +116,7 @@ impl Lines {
                 let line = self.start..self.end;
                 self.start = self.end;
                 self.skipping = true;
-                return Ok(self.beginning(line, refused));
+                return Ok(beginning(&self.buffer[line], refused));
             }
             if !self.read()? {
                 return Ok(Line::None);
@@ -138,14 +148,10 @@ impl Lines {
         None
     }
 
-    fn beginning(&self, line: Range<usize>, refused: LineRefused) -> Line<'_> {
-        let len = line.len().min(BEGINNING);
-        Line::Beginning(&self.buffer[line.start..line.start + len], refused)
-    }
-
     /// Makes room in the buffer for more of the incomplete line.
     fn make_room(&mut self) -> Result<(), LineRefused> {
         let len = self.end - self.start;
+        let limit = if self.accepts_pieces { self.limit.max(PIECE) } else { self.limit };
         if len == 0 {
             self.start = 0;
             self.searched = 0;
@@ -154,7 +160,7 @@ impl Lines {
                 self.buffer = Vec::new();
                 self.reservation.resize(0, Duration::ZERO);
             }
-        } else if len > self.limit + 1 {
+        } else if len > limit + 1 {
             // The extra byte allows for a CRLF line ending.
             return Err(LineRefused::TooLong);
         } else if self.end == self.buffer.len() && self.start > 0 {
@@ -164,7 +170,7 @@ impl Lines {
             self.end = len;
         }
         if self.end == self.buffer.len() {
-            let size = (self.buffer.len() * 2).max(CHUNK).min(self.limit + CHUNK);
+            let size = (self.buffer.len() * 2).max(CHUNK).min(limit + CHUNK);
             let counted = if size <= SMALL { 0 } else { size };
             if !self.reservation.resize(counted, BUDGET_TIMEOUT.min(self.time)) {
                 return Err(LineRefused::NoMemory);
@@ -207,4 +213,13 @@ impl Lines {
             }
         }
     }
+}
+
+fn whole(line: &mut [u8]) -> Line<'_> {
+    replace_lone_surrogates(line);
+    Line::Whole(line)
+}
+
+fn beginning(line: &[u8], refused: LineRefused) -> Line<'_> {
+    Line::Beginning(&line[..line.len().min(BEGINNING)], refused)
 }

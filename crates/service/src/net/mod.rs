@@ -6,4 +6,5 @@ pub(crate) mod frames;
 pub(crate) mod handshake;
 pub(crate) mod lines;
 pub(crate) mod outbox;
+pub(crate) mod pieces;
 pub(crate) mod sockets;

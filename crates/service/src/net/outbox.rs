@@ -1,5 +1,5 @@
-//! A bounded, ordered buffer for a connection's outgoing lines. Senders wait for a slow reader only
-//! when it is full.
+//! A bounded buffer for a connection's outgoing lines. Senders wait for a slow reader only when it
+//! is full.
 
 use std::io;
 use std::net::Shutdown;
@@ -12,6 +12,7 @@ use crate::lock::{Condvar, Mutex, MutexGuard};
 use crate::net::budget::{MemoryBudget, Reservation, SMALL};
 use crate::net::encryption::Session;
 use crate::net::frames::Sealer;
+use crate::net::pieces::{Backlog, PIECE};
 use crate::net::sockets::{self, Stream, WRITE_TIMEOUT};
 use crate::sync::{self, AtomicBool, AtomicU64, Ordering};
 use crate::threads;
@@ -27,7 +28,7 @@ const PROGRESS: usize = 64 << 10;
 const PATIENCE: Duration = Duration::from_secs(2);
 /// The write timeout on a writer thread, which then checks the reader's progress.
 const WRITER_TIMEOUT: Duration = Duration::from_millis(100);
-/// How many batches of other senders' lines a sender writes before handing over to a writer thread.
+/// How many batches a sender writes before handing over to a writer thread.
 /// The sender is a caller or handler, so it has other work to do.
 const ROUNDS: usize = 64;
 
@@ -51,7 +52,9 @@ pub(crate) struct Outbox {
 }
 
 struct State {
-    waiting: Vec<u8>,
+    waiting: Backlog,
+    /// Whether long lines are sent in pieces. Otherwise, all lines keep their order.
+    splits_long_lines: bool,
     /// Whether a thread is writing. It also sends the lines in `waiting`.
     writing: bool,
     /// The number of bytes that the writing thread has taken.
@@ -105,7 +108,8 @@ impl Outbox {
     /// Creates the outbox. `budget` is for the unsent data of all connections.
     pub(crate) fn new(stream: &Arc<Stream>, budget: &Arc<MemoryBudget>) -> Arc<Outbox> {
         let state = State {
-            waiting: Vec::new(),
+            waiting: Backlog::default(),
+            splits_long_lines: false,
             writing: false,
             taken: 0,
             senders: 0,
@@ -129,6 +133,12 @@ impl Outbox {
         self.state.lock().own_bytes = SMALL / 4;
     }
 
+    /// Lets short lines pass long ones, which only another node understands.
+    pub(crate) fn split_long_lines(&self) {
+        self.state.lock().splits_long_lines = true;
+        sockets::limit_unsent(&self.stream, PIECE);
+    }
+
     /// Enables encryption. This must be called before anything is sent.
     pub(crate) fn seal(&self, session: Session) {
         self.sealer.get_or_init(|| Mutex::new(Sealer::new(session)));
@@ -141,14 +151,26 @@ impl Outbox {
         if self.is_closed() {
             return Err(Unsent::Closed);
         }
+        // Without the memory to buffer a long line, its sender has to write it as a whole.
+        let is_split = state.splits_long_lines && line.len() > SMALL && state.reserve(line.len());
+        if is_split {
+            state.waiting.push_in_pieces(line);
+        } else if state.writing {
+            state.waiting.push(line);
+        }
         if state.writing {
-            state.waiting.extend_from_slice(line);
             return Ok(());
         }
         state.writing = true;
+        let mut first_piece = Vec::new();
+        let mut bytes = line;
+        if is_split {
+            state.waiting.take(&mut first_piece);
+            bytes = &first_piece;
+        }
         drop(state);
-        match self.write_all(line, Writer::Sender) {
-            Written::All => self.write_lines_of_others(),
+        match self.write_all(bytes, Writer::Sender) {
+            Written::All => self.write_backlog(),
             Written::HandedOver => {}
             Written::Failed => {
                 self.close();
@@ -158,8 +180,8 @@ impl Outbox {
         Ok(())
     }
 
-    /// Writes the lines that other senders have buffered while this thread was writing.
-    fn write_lines_of_others(self: &Arc<Self>) {
+    /// Writes what is left of this sender's line, and what others have buffered in the meantime.
+    fn write_backlog(self: &Arc<Self>) {
         let mut lines = Vec::new();
         let mut rounds = 0;
         while self.take_waiting(&mut lines) {
@@ -208,15 +230,10 @@ impl Outbox {
         Ok(state)
     }
 
-    /// Takes the buffered lines. Returns `false` if there are none: this thread must stop writing.
+    /// Takes the next batch. Returns `false` if there is none: this thread must stop writing.
     fn take_waiting(&self, lines: &mut Vec<u8>) -> bool {
-        // Free the memory of a long line.
-        if lines.capacity() > SMALL {
-            *lines = Vec::new();
-        }
-        lines.clear();
         let mut state = self.state.lock();
-        std::mem::swap(&mut state.waiting, lines);
+        state.waiting.take(lines);
         state.taken = lines.len();
         state.reserve(0);
         if state.senders > 0 {
@@ -346,7 +363,7 @@ impl Outbox {
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         self.closed.store(true, Ordering::SeqCst);
-        state.waiting = Vec::new();
+        state.waiting = Backlog::default();
         state.writing = false;
         state.taken = 0;
         state.reserve(0);
@@ -381,29 +398,13 @@ impl Outbox {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "encryption"))]
 mod tests {
     use super::*;
     use std::net::{TcpListener, TcpStream};
 
-    #[test]
-    fn memory_of_long_lines_is_freed() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let stream =
-            Arc::new(Stream::new(TcpStream::connect(listener.local_addr().unwrap()).unwrap()));
-        let outbox = Outbox::new(&stream, &MemoryBudget::new(0));
-        let (mut lines, mut rest) = (vec![0; 8 << 20], Vec::new());
-        assert!(!outbox.take_waiting(&mut lines));
-        outbox.state.lock().waiting = vec![0; 8 << 20];
-        assert!(outbox.take_waiting(&mut rest) && rest.len() == 8 << 20);
-        assert!(!outbox.take_waiting(&mut rest) && rest.is_empty());
-        let kept = outbox.state.lock().waiting.capacity() + lines.capacity() + rest.capacity();
-        assert!(kept <= 3 * SMALL, "{kept}");
-    }
-
     /// A partially written frame resumes where it left off.
     #[test]
-    #[cfg(feature = "encryption")]
     fn encrypted_lines_wait_for_a_slow_reader() {
         use crate::net::encryption::sessions;
         use crate::net::frames::Incoming;

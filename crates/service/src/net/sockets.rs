@@ -99,6 +99,15 @@ pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
+/// Keeps the OS from accepting much more than `bytes` beyond what it can send at once. It would
+/// otherwise buffer megabytes, which nothing can overtake. This only works on Linux.
+pub(crate) fn limit_unsent(stream: &TcpStream, bytes: usize) {
+    #[cfg(any(target_os = "android", target_os = "linux"))]
+    let _ = SockRef::from(stream).set_tcp_notsent_lowat(bytes as u32);
+    #[cfg(not(any(target_os = "android", target_os = "linux")))]
+    let _ = (stream, bytes);
+}
+
 /// Reads some bytes. Returns `WouldBlock` after the read timeout.
 pub(crate) fn read(mut stream: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
     match stream.read(into) {

@@ -14,8 +14,9 @@ use crate::local::{self, LocalCall, Origin};
 use crate::net::budget::Reservation;
 use crate::net::encryption::{Protection, Refused};
 use crate::net::handshake::{self, Handshake};
-use crate::net::lines::{BUDGET_TIMEOUT, Ending, Line, LineRefused, Lines};
+use crate::net::lines::{BUDGET_TIMEOUT, Ending, Line, Lines};
 use crate::net::outbox::Unsent;
+use crate::net::pieces::LineRefused;
 use crate::pool::{Admission, Task};
 use crate::seneca::{self, Envelope, Mode, Outcome, Request};
 use crate::server::ServerKind;
@@ -67,7 +68,7 @@ impl<'a> Requests<'a> {
         shared: &'a Arc<Shared>,
         kind: ServerKind,
     ) {
-        let Handshake { incoming, protection, version, started, .. } = handshake;
+        let Handshake { protection, version, started, .. } = handshake;
         let mut requests = Requests {
             caller,
             shared,
@@ -83,8 +84,11 @@ impl<'a> Requests<'a> {
         } else {
             &shared.budget
         };
+        if handshake.is_with_node {
+            caller.outbox.split_long_lines();
+        }
         let config = &shared.config;
-        let mut lines = Lines::new(incoming, config.message_bytes, config.line_time, budget);
+        let mut lines = Lines::new(handshake, config, budget);
         match requests.read_all(&mut lines, kind) {
             // The caller may have closed only its sending side.
             Ending::Closed => {}

@@ -25,6 +25,9 @@ mod joining;
 mod key_changes;
 mod keyed;
 mod keyed_attacks;
+// Other systems buffer too much for anything to pass.
+#[cfg(target_os = "linux")]
+mod large_calls;
 mod limits;
 mod misdelivery;
 mod moving;
