@@ -27,8 +27,10 @@ const GRACE_MS = 500
 const SILENCE_MS = 2000
 // How much of the agent's recent log to keep, to explain why it exited.
 const MAX_LOG_CHARS = 1000
-// Without confirmations, an agent leaves after one interval, but at least 5 s and at most 30 s.
+// A leaving agent is killed once it hasn't reported a running node for this long. The leave itself
+// has no such limit, because the agent decides how long its handover may take.
 const LEAVE_MS = 35_000
+const LEAVE_CHECK_MS = 5000
 // The ID of the request that stops a spawned agent. All other IDs are numbers.
 const LEAVE_ID = 'leave'
 // These spawn errors are temporary, so a retry may succeed.
@@ -200,8 +202,19 @@ class Agent {
     this.setPaused(false)
     for (const line of this.#unsent.values()) this.#transport.output.write(line)
     this.#unsent.clear()
-    this.#transport.close()
+    const killTimer = this.#transport.close()
+    if (killTimer) this.#postponeWhileRunning(killTimer)
     await this.ended
+  }
+
+  /** Keeps restarting a timer until the agent's node has stopped or hangs. Never rejects. */
+  async #postponeWhileRunning(timer) {
+    for (;;) {
+      await sleep(LEAVE_CHECK_MS, undefined, { ref: false })
+      const reply = await this.request('health').catch(() => {})
+      if (!reply || reply.health === 'stopped') return
+      timer.refresh()
+    }
   }
 
   /** `onEffect(reply, sentAt)` runs once the request has taken effect, even after an abort. */
@@ -340,6 +353,7 @@ function spawnAgent(program, args, env) {
     stdin.write(`{"id":"${LEAVE_ID}","do":"leave"}\n`)
     const timer = setTimeout(() => child.kill('SIGKILL'), LEAVE_MS)
     ended.then(() => clearTimeout(timer))
+    return timer
   }
   return { input: stdout, output: stdin, ended, close }
 }

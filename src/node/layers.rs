@@ -11,8 +11,6 @@ use crate::runtime::subscription::{Published, Subscription};
 
 /// How long a write through a layer waits for the node to join.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a node that wants to leave asks its layers whether they are ready.
-const HANDOVER_POLL: Duration = Duration::from_millis(10);
 
 impl Node {
     /// Adds the layer that `create` returns, unless the node already has one of this type.
@@ -47,20 +45,5 @@ impl Node {
 
     pub(crate) fn backend(&self) -> &Arc<Backend> {
         &self.inner.backend
-    }
-}
-
-impl Backend {
-    /// Waits up to `timeout` for the layers to be ready to leave, and returns how long that took.
-    pub(super) fn hand_over(&self, timeout: Duration) -> Duration {
-        let now = || self.read(|_, now| now);
-        let start = now();
-        let is_ready = || self.read(|core, now| core.is_ready_to_leave(now, now - start));
-        self.act(|core, now, out| core.begin_handover(now, out));
-        // Not everything that makes a layer ready is an event, so this has to poll.
-        while self.check_running().is_ok() && now() - start < timeout && !is_ready() {
-            self.wait_until(HANDOVER_POLL.min(timeout), &mut || false);
-        }
-        now() - start
     }
 }

@@ -13,6 +13,7 @@ mod health;
 mod iter;
 mod joining;
 pub(crate) mod layers;
+pub(crate) mod leaving;
 pub(crate) mod metrics;
 pub(crate) mod plaintext;
 mod owners;
@@ -46,7 +47,6 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
 use crate::node::backend::Backend;
-use crate::protocol::saving::Saver;
 use crate::protocol::{Core, Output};
 use crate::runtime::advertise::{self, Chooser};
 use crate::runtime::data_dir::DataDir;
@@ -56,9 +56,6 @@ use crate::stats::Stats;
 use crate::sync::thread::{self, JoinHandle, ThreadId};
 use crate::sync::{self, Mutex};
 
-/// How long a node that is dropped may take to leave.
-const DROP_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// A handle to a running node, your application's member of the cluster.
 ///
 /// Start one with [`Node::builder`]. Each node owns a map of keys and values, which you write with
@@ -67,9 +64,10 @@ const DROP_TIMEOUT: Duration = Duration::from_secs(2);
 /// failures.
 ///
 /// `Node` is cheap to clone and can be shared between threads; all clones refer to the same node.
-/// When the last handle is dropped, the node leaves the cluster, which takes up to two seconds.
-/// That doesn't happen if another thread still holds a handle when `main` returns, so call
-/// [`Node::leave`] in that case. During a panic and in a simulation, a dropped node just stops, and
+/// When the last handle is dropped, the node leaves the cluster. It waits for about two seconds if
+/// nobody answers, but longer while peers are still fetching its data. That doesn't happen if
+/// another thread still holds a handle when `main` returns, so call [`Node::leave`] in that case,
+/// or if you need a time limit. During a panic and in a simulation, a dropped node just stops, and
 /// its peers report it as failed.
 ///
 /// ```
@@ -296,35 +294,6 @@ impl Node {
         self.inner.backend.check_running()
     }
 
-    /// Leaves the cluster and stops the node. Its peers report it as left, not as failed.
-    ///
-    /// Blocks until enough peers have acknowledged the leave or `timeout` elapses. If every peer
-    /// has just failed, nobody can acknowledge it, so the call takes the full `timeout`.
-    ///
-    /// Before it announces the leave, the node spends up to half of `timeout` handing over shared
-    /// keys that no other member has copied yet, and letting recently published messages spread.
-    ///
-    /// ```
-    /// # use grapevine::Node;
-    /// # use std::time::Duration;
-    /// let node = Node::builder().start()?;
-    /// node.leave(Duration::from_secs(5))?;
-    /// assert!(node.set("a", &1).is_err());
-    /// # Ok::<(), grapevine::Error>(())
-    /// ```
-    ///
-    /// # Errors
-    /// The node stops even if this returns an error.
-    ///
-    /// - [`Error::NotReplicated`] if no other member has confirmed a shared key that this node
-    ///   wrote.
-    /// - [`Error::NotSaved`] if the last save of the shared keys failed; see [`Node::stop`].
-    /// - [`Error::LeaveUnconfirmed`] if too few peers acknowledged the leave in time.
-    /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node had already stopped.
-    pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
-        self.inner.leave(timeout)
-    }
-
     /// Stops the node without leaving the cluster. Its peers report it as failed.
     ///
     /// You can still read its last known state. The socket closes when the last handle is dropped.
@@ -365,28 +334,6 @@ impl Inner {
         self.thread_ids.get().is_some_and(|ids| ids.contains(&thread::current().id()))
     }
 
-    fn leave(&self, timeout: Duration) -> Result<(), Error> {
-        let backend = &self.backend;
-        backend.check_running()?;
-        let remaining = timeout.saturating_sub(backend.hand_over(timeout / 2));
-        backend.check_running()?;
-        let handed_over = backend.act(|core, now, out| {
-            let handed_over = core.check_handover();
-            core.warn_if_keys_end_here(out);
-            core.leave(now, out);
-            handed_over
-        });
-        let mut is_confirmed = || backend.read(|core, _| core.is_leave_confirmed());
-        let ended = if backend.wait_until(remaining, &mut is_confirmed) {
-            Ok(())
-        } else {
-            backend.check_running().and(Err(Error::LeaveUnconfirmed(timeout)))
-        };
-        self.stop();
-        let saved = backend.read(|core, _| core.saver().map_or(Ok(()), Saver::check_latest));
-        handed_over.and(saved).and(ended)
-    }
-
     fn stop(&self) {
         if self.backend.threads().is_some_and(|threads| threads.is_forked()) {
             return;
@@ -405,10 +352,7 @@ impl Drop for Inner {
     fn drop(&mut self) {
         let has_threads = self.thread_ids.get().is_some();
         if has_threads && !self.is_on_own_thread() && !std::thread::panicking() {
-            let left = self.leave(DROP_TIMEOUT);
-            if let Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) = left {
-                log::warn!("while leaving: {error}");
-            }
+            self.leave_on_drop();
         }
         self.stop();
     }

@@ -13,6 +13,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::departures::Departures;
+use crate::protocol::headway::Headway;
 use crate::protocol::incidents::Incidents;
 use crate::protocol::output::Output;
 use crate::protocol::path::{Path, ReplyBudget, RoundTrip, Sender, Tokens};
@@ -95,6 +96,8 @@ pub(crate) struct Context {
     pub(crate) requested_version: Option<(PeerAddr, u64)>,
     /// The estimated round trip to an arbitrary member.
     pub(crate) round_trip: RoundTrip,
+    /// Set once this node has begun to hand over its data.
+    pub(crate) headway: Option<Headway>,
     pub(crate) tokens: Tokens,
     /// Set while a datagram is being handled.
     pub(crate) reply_budget: Option<ReplyBudget>,
@@ -118,6 +121,7 @@ impl Context {
         Context {
             departures: Departures::new(config.interval),
             requested_version: None,
+            headway: None,
             config,
             members,
             table: Table::default(),

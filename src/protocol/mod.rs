@@ -14,6 +14,7 @@ mod output;
 mod path;
 mod incidents;
 pub(crate) mod departures;
+mod headway;
 mod context;
 mod ring;
 // Components.

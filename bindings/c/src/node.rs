@@ -4,6 +4,7 @@ use std::ffi::{CString, c_char, c_int};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use grapevine::support::log_lost_writes;
 use grapevine::{Error, Node};
 use grapevine_embed::Read;
 use grapevine_embed::host::Task;
@@ -15,9 +16,9 @@ use crate::boundary::{Problem, STEP, duration, run, text, texts};
 use crate::handles::{Handle, borrow, free, give};
 use crate::logging::prepare_with_log;
 
-/// Bounds a leave that has no timeout, because the other members may all have failed.
+/// How long a leave without a timeout waits for calls, and for members that don't answer.
 const LEAVING_TIME: Duration = Duration::from_secs(60);
-/// How long `gv_close` waits for the other members to confirm the leave.
+/// How long `gv_close` waits for members that don't answer.
 const CLOSING_TIME: Duration = Duration::from_secs(1);
 /// How long a read waits for the join.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -125,7 +126,11 @@ pub unsafe extern "C-unwind" fn gv_join(
 }
 
 fn leave(node: &Started, timeout: c_int) -> Result<(), Error> {
-    node.service.leave(if timeout < 0 { LEAVING_TIME } else { duration(timeout) })
+    if timeout < 0 {
+        node.service.leave_patiently(LEAVING_TIME)
+    } else {
+        node.service.leave(duration(timeout))
+    }
 }
 
 #[unsafe(no_mangle)]
@@ -138,7 +143,7 @@ pub extern "C" fn gv_leave_soon(node: *mut gv_node, timeout: c_int) -> c_int {
     run(|| {
         let node = borrow(node)?;
         node.node().ensure_running()?;
-        Task::start_leave(move || warn_of_lost_writes(leave(&node, timeout)))?;
+        Task::start_leave(move || log_lost_writes(&leave(&node, timeout)))?;
         Ok(0)
     })
 }
@@ -158,14 +163,7 @@ pub extern "C" fn gv_close(node: *mut gv_node) {
     // Offers and other threads' calls would otherwise keep the node running.
     free(node, |started| {
         started.service.close();
-        warn_of_lost_writes(started.node().leave(CLOSING_TIME));
+        log_lost_writes(&started.node().leave_patiently(CLOSING_TIME));
         started.node().stop();
     });
-}
-
-/// For a leave whose caller gets no result.
-fn warn_of_lost_writes(left: Result<(), Error>) {
-    if let Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) = left {
-        log::warn!("while leaving: {error}");
-    }
 }

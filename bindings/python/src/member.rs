@@ -300,10 +300,11 @@ impl Member {
         })
     }
 
-    fn leave(&self, timeout: u64) -> Result<Task> {
+    fn leave(&self, timeout: u64, is_default: bool) -> Result<Task> {
         let service = self.with(Service::clone)?;
         let leaving = host::Task::start_leave(move || {
-            service.leave(Duration::from_millis(timeout))?;
+            let leave = if is_default { Service::leave_patiently } else { Service::leave };
+            leave(&service, Duration::from_millis(timeout))?;
             Ok("{}".to_owned())
         });
         Ok(Task::new(leaving?))

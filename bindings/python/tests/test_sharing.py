@@ -192,8 +192,6 @@ def test_no_timeout_and_a_ttl_of_zero(node):
     for keys in node, node.shared:
         keys.set("k", 2, ttl=0)
         assert keys.get("k") is None
-    with pytest.raises(TypeError, match="number of seconds"):
-        node.leave(None)
 
 
 def test_leaving_reports_a_write_that_reached_nobody(other, caplog, monkeypatch):

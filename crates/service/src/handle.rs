@@ -482,6 +482,17 @@ impl Service {
     /// # Errors
     /// Returns the same errors as [`Node::leave`].
     pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
+        self.node().leave(self.finish_calls(timeout)?)
+    }
+
+    /// Like [`Service::leave`], but with [`Node::leave_patiently`]. Not public API.
+    #[doc(hidden)]
+    pub fn leave_patiently(&self, patience: Duration) -> Result<(), Error> {
+        self.node().leave_patiently(self.finish_calls(patience)?)
+    }
+
+    /// Closes the service before a leave, and returns the part of `timeout` that is left for that.
+    fn finish_calls(&self, timeout: Duration) -> Result<Duration, Error> {
         let begun = sync::now();
         let shared = self.shared();
         let leaving_time = LEAVING_TIME.min(timeout / 4);
@@ -493,7 +504,7 @@ impl Service {
             self.close();
         }
         let time_left = timeout.saturating_sub(sync::now() - begun);
-        self.node().leave(time_left.max(leaving_time))
+        Ok(time_left.max(leaving_time))
     }
 
     /// Closes the service, which withdraws its actions and stops accepting and making calls.

@@ -43,6 +43,8 @@ struct Sent {
     /// Emptied when the items are queued again. The rest is kept, because a late ack still measures
     /// the round trip.
     items: Vec<Item>,
+    /// Whether its ack, even a late one, is progress for a node that is leaving.
+    is_part_of_handover: bool,
 }
 
 impl Sent {
@@ -165,7 +167,9 @@ impl Link {
             self.sent.pop_front();
         }
         let timed_from = cx.now + (ack_delay(ack_tenths) - ACK_DELAY);
-        self.sent.push_back(Sent { id, at: cx.now, timed_from, items: batch.items });
+        let items = batch.items;
+        let is_part_of_handover = items.iter().any(|item| is_handed_over(cx, item));
+        self.sent.push_back(Sent { id, at: cx.now, timed_from, items, is_part_of_handover });
         size
     }
 
@@ -222,6 +226,11 @@ impl Link {
         }
         self.behind_until = if rumor.is_behind { now + BACKLOG_AFTER } else { now };
         for (id, delay) in rumor.acks().flatten() {
+            if let Some(headway) = &mut cx.headway
+                && self.sent.iter().any(|sent| sent.id == id && sent.is_part_of_handover)
+            {
+                headway.step(now);
+            }
             if let Some(round_trip) = self.handle_ack(now, id, delay) {
                 cx.note_round_trip(self.peer, round_trip);
             }
@@ -274,6 +283,15 @@ impl Link {
     fn timeout(&self) -> Duration {
         let doublings = self.timeouts.saturating_sub(1).min(3);
         (self.round_trip.timeout() + ACK_DELAY) * 2_u32.pow(doublings)
+    }
+}
+
+/// Whether a change is among the data that this node passes on before it leaves.
+fn is_handed_over(cx: &Context, item: &Item) -> bool {
+    match item {
+        Item::Record(_) => false,
+        Item::Map(owner, _) => *owner == cx.me(),
+        Item::Shared(key) => cx.headway.as_ref().is_none_or(|it| it.covers(&cx.table, key)),
     }
 }
 

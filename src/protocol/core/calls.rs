@@ -316,6 +316,9 @@ impl Core {
     /// until [`Core::is_leave_confirmed`].
     pub fn leave(&mut self, now: Instant, out: &mut Output) {
         self.cx.reserved_changes = None;
+        if let Some(headway) = &mut self.cx.headway {
+            headway.await_answer(now);
+        }
         self.step(now, out, |core| core.broadcast.leave(now, &mut core.cx.members));
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::protocol::core::Core;
+use crate::protocol::headway::Headway;
 use crate::protocol::layer::{Layer, Maps};
 use crate::protocol::output::Output;
 
@@ -59,6 +60,8 @@ impl Core {
     /// still running.
     pub(crate) fn begin_handover(&mut self, now: Instant, out: &mut Output) {
         self.step(now, out, |core| {
+            let cx = &mut core.cx;
+            cx.headway.get_or_insert_with(|| Headway::new(now, &cx.table, cx.members.own().map()));
             core.receipts.begin_departure(core.table().changes());
             if !core.is_ready_to_leave(now, Duration::ZERO) {
                 core.broadcast.hurry();
@@ -71,6 +74,12 @@ impl Core {
         let is_handed_over = self.receipts.is_ready_to_leave(&self.cx, waited)
             && self.layers.are_ready_to_leave(now, self.members());
         self.has_left() || is_handed_over
+    }
+
+    /// Whether peers are still taking over this node's data, or haven't had time to answer yet.
+    pub(crate) fn is_leave_progressing(&self, now: Instant) -> bool {
+        let round_trip = self.cx.round_trip.mean();
+        self.cx.headway.as_ref().is_some_and(|headway| headway.continues(now, round_trip))
     }
 
     /// Returns an error if shared keys haven't reached any other member.

@@ -384,6 +384,9 @@ impl Core {
 
     fn route_message(&mut self, sender: &Sender, message: &Message<'_>) -> Result<(), Refusal> {
         let cx = &mut self.cx;
+        if let Some(headway) = &mut cx.headway {
+            headway.handle_message(cx.now, cx.members.me(), sender, message);
+        }
         match message {
             Message::Heartbeat(heartbeat) => self.route_heartbeat(sender, heartbeat),
             Message::Probe(probe) => self.observers.handle_probe(cx, sender, probe.peer),

@@ -484,8 +484,11 @@ class Node:
 
     # Shutdown
 
-    def leave(self, timeout: float = 5) -> None:
+    def leave(self, timeout: float | None = None) -> None:
         """Finishes the calls in progress and leaves the cluster, so peers don't report a failure.
+
+        Without a `timeout`, it waits for up to 5 seconds, and beyond that for as long as other
+        members are still fetching this node's data.
 
         Fails with "not_replicated" if a shared key that this node wrote hasn't reached any other
         member, with "not_saved" if the last save to `data_dir` failed, or with "leave_unconfirmed"
@@ -496,14 +499,17 @@ class Node:
         warn_if_blocking(self._offers())
         run(self._leave(timeout))
 
-    async def leave_async(self, timeout: float = 5) -> None:
+    async def leave_async(self, timeout: float | None = None) -> None:
         """`leave` for asyncio. The loop keeps running, so that async handlers can finish."""
         await run_async(self._leave(timeout))
 
-    def _leave(self, timeout: float) -> Steps[None]:
+    def _leave(self, timeout: float | None) -> Steps[None]:
+        is_default = timeout is None
+        if timeout is None:
+            timeout = 5
         left = milliseconds(timeout)
         if isinstance(self._member, _native.Member):
-            yield self._member.leave(left)
+            yield self._member.leave(left, is_default=is_default)
             return
         end = time.monotonic() + timeout
         try:
@@ -519,7 +525,7 @@ class Node:
     def close(self) -> None:
         """Leaves the cluster and closes the node's streams, like the end of a `with` block.
 
-        Unlike `leave`, it only logs a warning if a shared write is at risk.
+        Unlike `leave`, it only logs an error if a shared write is at risk.
         """
         with self._closing():
             self.leave()
@@ -552,7 +558,7 @@ class Node:
             yield
         except Error as error:
             if error.code in ("not_replicated", "not_saved"):
-                log.warning("while leaving: %s", error.text)
+                log.error("while leaving: %s (%s)", error.text, error.code)
             elif error.code not in ("stopped", "closed", "forked", "leave_unconfirmed"):
                 raise
         finally:

@@ -59,9 +59,9 @@ use crate::protocol::{EventLine, line};
 use crate::shell::{Groups, is_ignored};
 use crate::variables;
 
-/// The default leave time is one interval, but at least 5 s and at most 30 s. Many supervisors kill
-/// a process after 30 s.
-const LEAVE_TIMEOUT: std::ops::RangeInclusive<Duration> =
+/// By default, a leave waits one interval for peers that don't answer, but at least 5 s and at most
+/// 30 s. Many supervisors kill a process after 30 s.
+const LEAVE_PATIENCE: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(5)..=Duration::from_secs(30);
 const MAX_LEAVE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
@@ -121,7 +121,11 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     watch_signals(on_signal, reload, all_commands)
         .map_err(|error| Failure::Failed(format!("cannot handle signals: {error}")))?;
     let hook = args.on_event.as_ref().map(|command| Hook::new(command, args)).transpose()?;
-    let leave_timeout = leave_timeout(args, settings.node.interval)?;
+    if let Some(time) = args.leave_timeout.filter(|time| *time > MAX_LEAVE_TIMEOUT) {
+        return Err(Failure::Usage(format!("--leave-timeout {time:?}: the maximum is 1 h")));
+    }
+    let leave_patience =
+        settings.node.interval.clamp(*LEAVE_PATIENCE.start(), *LEAVE_PATIENCE.end());
     services::check_addresses(&settings.service)?;
     let http = services::http_settings(args)?;
     let mut config = settings.node.clone();
@@ -145,8 +149,15 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         );
     }
     let Subscriptions { events, hook_events, stopped } = subscriptions;
-    let setup =
-        Setup { ledger, awaited, restored, control: path, leave_timeout, end, parent_was_signaled };
+    let setup = Setup {
+        ledger,
+        awaited,
+        restored,
+        control: path,
+        leave_patience,
+        end,
+        parent_was_signaled,
+    };
     let agent = Arc::new(Agent::new(node, parts, configuration, setup));
     let running = match hook.zip(hook_events) {
         Some((hook, events)) => {
@@ -184,16 +195,6 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
 
 fn thread_failed(error: io::Error) -> Failure {
     Failure::Failed(format!("cannot start a thread: {error}"))
-}
-
-fn leave_timeout(args: &AgentArgs, interval: Duration) -> Result<Duration, Failure> {
-    match args.leave_timeout {
-        Some(time) if time > MAX_LEAVE_TIMEOUT => {
-            Err(Failure::Usage(format!("--leave-timeout {time:?}: the maximum is 1 h")))
-        }
-        Some(time) => Ok(time),
-        None => Ok(interval.clamp(*LEAVE_TIMEOUT.start(), *LEAVE_TIMEOUT.end())),
-    }
 }
 
 /// Binds the requested control socket, or the default one if there is a place for it.

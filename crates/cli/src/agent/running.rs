@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, after, bounded, never};
+use grapevine::support::log_lost_writes;
 use grapevine::{Error, Node, SharedKeys};
 use grapevine_embed::settings::Settings;
 use grapevine_service::Service;
@@ -40,7 +41,9 @@ pub struct Agent {
     pub shared: SharedKeys,
     http: Option<HttpServer>,
     pub control: Option<PathBuf>,
-    leave_timeout: Duration,
+    leave_timeout: Option<Duration>,
+    /// Applies if there is no `leave_timeout`.
+    leave_patience: Duration,
     /// How long calls in progress get to finish at shutdown.
     finish_time: Duration,
     /// The timeout of calls that don't specify one.
@@ -90,7 +93,7 @@ pub struct Setup {
     pub awaited: Awaited,
     pub restored: Receiver<()>,
     pub control: Option<PathBuf>,
-    pub leave_timeout: Duration,
+    pub leave_patience: Duration,
     pub end: Sender<End>,
     pub parent_was_signaled: Arc<AtomicBool>,
 }
@@ -135,7 +138,8 @@ impl Agent {
             shared: parts.shared,
             http: parts.http,
             control: setup.control,
-            leave_timeout: setup.leave_timeout,
+            leave_timeout: args.leave_timeout,
+            leave_patience: setup.leave_patience,
             finish_time: args.leave_timeout.unwrap_or_default().max(FINISH_TIME),
             call_timeout: settings.service.timeout,
             joined: AtomicBool::new(false),
@@ -210,10 +214,11 @@ impl Agent {
     /// Lets calls in progress finish, and then leaves the cluster.
     pub fn leave(&self) -> Result<(), Error> {
         self.finish_calls();
-        let left = self.node.leave(self.leave_timeout);
-        if let Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) = &left {
-            log::warn!("while leaving: {error}");
-        }
+        let left = match self.leave_timeout {
+            Some(timeout) => self.node.leave(timeout),
+            None => self.node.leave_patiently(self.leave_patience),
+        };
+        log_lost_writes(&left);
         left
     }
 

@@ -8,6 +8,7 @@
 mod costs;
 mod deletion;
 mod disk;
+mod handover;
 mod identity;
 mod ordering;
 mod survival;

@@ -1,0 +1,152 @@
+//! Leaving the cluster: first the handover, and then the announcement.
+
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::instant::Instant;
+use crate::node::{Inner, Node};
+use crate::protocol::Core;
+use crate::protocol::saving::Saver;
+
+/// How long a node that is dropped waits for peers that don't answer.
+const DROP_PATIENCE: Duration = Duration::from_secs(2);
+/// Not everything that a leave waits for is an event, so it has to poll.
+const POLL: Duration = Duration::from_millis(10);
+const SHORTEST_POLL: Duration = Duration::from_millis(1);
+
+/// What the time that is given to a leave means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Limit {
+    /// The application has chosen it.
+    Hard,
+    /// It is a default, which only applies once the peers have stopped making progress.
+    Soft,
+}
+
+impl Node {
+    /// Leaves the cluster and stops the node. Its peers report it as left, not as failed.
+    ///
+    /// Blocks until enough peers have acknowledged the leave or `timeout` elapses. If every peer
+    /// has just failed, nobody can acknowledge it, so the call takes the full `timeout`.
+    ///
+    /// Before it announces the leave, the node hands over shared keys that no other member has
+    /// copied yet, and lets recently published messages spread. That may take half of `timeout`, or
+    /// nine tenths as long as it makes progress.
+    ///
+    /// ```
+    /// # use grapevine::Node;
+    /// # use std::time::Duration;
+    /// let node = Node::builder().start()?;
+    /// node.leave(Duration::from_secs(5))?;
+    /// assert!(node.set("a", &1).is_err());
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// The node stops even if this returns an error.
+    ///
+    /// - [`Error::NotReplicated`] if no other member has confirmed a shared key that this node
+    ///   wrote.
+    /// - [`Error::NotSaved`] if the last save of the shared keys failed; see [`Node::stop`].
+    /// - [`Error::LeaveUnconfirmed`] if too few peers acknowledged the leave in time.
+    /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node had already stopped.
+    pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
+        self.inner.leave(timeout, Limit::Hard)
+    }
+
+    /// Like [`Node::leave`], but goes on after `patience` while peers are still fetching this
+    /// node's data. It is for leaves whose timeout the application hasn't chosen. Not public API.
+    #[doc(hidden)]
+    pub fn leave_patiently(&self, patience: Duration) -> Result<(), Error> {
+        self.inner.leave(patience, Limit::Soft)
+    }
+}
+
+/// Logs the outcome of a leave whose caller gets no result, if shared keys may be lost.
+pub fn log_lost_writes(left: &Result<(), Error>) {
+    if let Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) = left {
+        log::error!("while leaving: {error} ({})", error.code());
+    }
+}
+
+impl Inner {
+    pub(super) fn leave_on_drop(&self) {
+        log_lost_writes(&self.leave(DROP_PATIENCE, Limit::Soft));
+    }
+
+    fn leave(&self, timeout: Duration, limit: Limit) -> Result<(), Error> {
+        let backend = &self.backend;
+        backend.check_running()?;
+        let start = backend.act(|core, now, out| {
+            core.begin_handover(now, out);
+            now
+        });
+        // The announcement needs some of the time, however the handover goes.
+        let reserve = timeout / 10;
+        self.poll_until(reserve.clamp(SHORTEST_POLL, POLL), |core, now| {
+            let waited = now - start;
+            let has_time = limit == Limit::Soft || waited < timeout - reserve;
+            let may_go_on = waited < timeout / 2 || (has_time && core.is_leave_progressing(now));
+            !may_go_on || core.is_ready_to_leave(now, waited)
+        })?;
+
+        let mut announced = start;
+        let handed_over = backend.act(|core, now, out| {
+            let handed_over = core.check_handover();
+            core.warn_if_keys_end_here(out);
+            core.leave(now, out);
+            announced = now;
+            handed_over
+        });
+        let mut time_left = timeout.saturating_sub(announced - start);
+        if limit == Limit::Soft {
+            time_left = time_left.max(timeout / 2);
+        }
+        let ended = self.await_confirmation(time_left, limit).and_then(|is_confirmed| {
+            if is_confirmed { Ok(()) } else { Err(Error::LeaveUnconfirmed(timeout)) }
+        });
+        self.stop();
+        let saved = backend.read(|core, _| core.saver().map_or(Ok(()), Saver::check_latest));
+        handed_over.and(saved).and(ended)
+    }
+
+    /// Returns whether peers have confirmed the leave. They only do once they have this node's
+    /// whole map, with its large values and its messages.
+    fn await_confirmation(&self, timeout: Duration, limit: Limit) -> Result<bool, Error> {
+        let is_confirmed = || self.backend.read(|core, _| core.is_leave_confirmed());
+        if self.backend.wait_until(timeout, &mut || is_confirmed()) {
+            return Ok(true);
+        }
+        self.backend.check_running()?;
+        if limit == Limit::Soft {
+            self.poll_until(POLL, |core, now| {
+                core.is_leave_confirmed() || !core.is_leave_progressing(now)
+            })?;
+        }
+        if is_confirmed() {
+            return Ok(true);
+        }
+        if self.backend.read(|core, _| core.stats().messages_retained > 0) {
+            log::warn!(
+                "too few peers have confirmed the leave, so subscribers may miss this node's last \
+                 messages; check the network"
+            );
+        }
+        Ok(false)
+    }
+
+    /// Waits until `is_over`. Returns an error if the node stops first.
+    fn poll_until(
+        &self,
+        period: Duration,
+        is_over: impl Fn(&Core, Instant) -> bool,
+    ) -> Result<(), Error> {
+        loop {
+            self.backend.check_running()?;
+            if self.backend.read(&is_over) {
+                return Ok(());
+            }
+            self.backend.wait_until(period, &mut || false);
+        }
+    }
+}
