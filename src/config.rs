@@ -120,14 +120,18 @@ pub struct Config {
     /// and CPU time. Without packet loss, a failure is detected after one to three intervals. If
     /// the interval is shorter than 300 ms, allow up to 300 ms more.
     pub interval: Duration,
-    /// How long frequent key changes are batched before they are sent, from 1 ms to 1 second.
-    /// Defaults to 100 ms or a quarter of the interval, whichever is shorter. Members may use
-    /// different periods.
+    /// How long routine changes are batched before they are sent, from 1 ms to 1 second. Defaults
+    /// to 100 ms or a quarter of the interval, whichever is shorter. Members may use different
+    /// periods.
     ///
-    /// A longer period saves CPU time and datagrams in a busy cluster, but a change can take about
-    /// three periods to reach 100 members, so renew TTLs that much earlier. Infrequent changes (up
-    /// to about one every three periods across the cluster) are still sent immediately, and
-    /// membership changes never wait for this period.
+    /// Rewriting one of the node's own keys, or a shared key with a TTL, within ten seconds is
+    /// routine. Everything else leaves at once wherever the link has room: messages, shared writes
+    /// and rare changes. A node sends these up to 25 times per period, and rare changes count as
+    /// routine while the cluster makes more than about one every three periods. Membership changes
+    /// never wait for this period.
+    ///
+    /// A longer period saves CPU time and datagrams in a busy cluster, but a routine change can
+    /// take about three periods to reach 100 members, so renew TTLs that much earlier.
     pub batch_period: Option<Duration>,
     /// How many random members a node forwards an infrequent change to, from 1 to 16. Defaults to
     /// 3.
@@ -158,8 +162,9 @@ pub struct Config {
     /// The budget covers rumors as well as the entries and large values that other members fetch.
     /// When it runs out, the members with pending changes take turns, overwritten values are
     /// skipped, and the node counts as [overloaded](crate::stats::Stats::overloaded). Membership
-    /// changes and joins are never throttled. Neither is a one-off bulk write, because a node may
-    /// always send a few copies of its maps in a burst.
+    /// changes and joins are exempt. So is a one-off bulk write, because a node may always send a
+    /// few copies of its maps in a burst. Whatever the budget, a node sends no faster than its
+    /// links can carry.
     pub send_budget: usize,
     /// Size limits for maps and queues.
     pub limits: Limits,
@@ -297,6 +302,11 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// The maximum number of shared keys.
+    pub(crate) fn shared_keys(&self) -> usize {
+        self.keys.div_ceil(4)
+    }
+
     /// The size limit for a received value. Reserved keys get some extra room, so that the library
     /// can add a header to the application's largest value.
     pub(crate) fn largest_value_of(&self, key: &str) -> usize {

@@ -33,6 +33,9 @@ pub(crate) const KEYRING_KEY: &str = "grapevine/keyring";
 /// A sender keeps its messages under this prefix, followed by a slot number.
 pub(crate) const MESSAGE_PREFIX: &str = "grapevine/message/";
 
+/// A sender rewrites this key after every message.
+pub(crate) const COUNT_KEY: &str = "grapevine/message/count";
+
 /// Whether this key's entries and events are visible to an application that asks for `prefix`.
 ///
 /// Reserved keys are left out unless the prefix names them, like dot files.

@@ -371,7 +371,7 @@ void gv_unwatch(gv_changes *changes);
  * Otherwise the write stands, but is "not_replicated" or "not_saved" yet, or its wait was cut
  * short.
  *
- * A node that has reached nobody 10 seconds after its start answers reads and watches from its
+ * A node that hasn't joined 10 seconds after its start answers reads and watches from its
  * `data_dir`. Its writes then fail immediately until it has joined.
  */
 int gv_shared_set(gv_node *node, const char *key, const char *value, uint64_t ttl, int timeout);

@@ -197,7 +197,7 @@ impl Builder {
         self
     }
 
-    /// Sets how long frequent key changes are batched before they are sent, from 1 ms to 1 second.
+    /// Sets how long routine changes are batched before they are sent, from 1 ms to 1 second.
     ///
     /// Defaults to 100 ms or a quarter of the interval, whichever is shorter. See
     /// [`Config::batch_period`].

@@ -81,6 +81,11 @@ impl Limiter {
         is_allowed
     }
 
+    /// The earliest time at which [`Limiter::allows`] holds with these arguments.
+    pub(super) fn next(&self, period: Duration, burst: u32) -> Instant {
+        self.next - period * (burst - 1)
+    }
+
     pub(crate) fn allows_once_a_minute(&mut self, now: Instant) -> bool {
         self.allows(now, Duration::from_secs(60), 1)
     }

@@ -16,10 +16,12 @@ use crate::protocol::departures::Departures;
 use crate::protocol::headway::Headway;
 use crate::protocol::incidents::Incidents;
 use crate::protocol::output::Output;
-use crate::protocol::path::{Path, ReplyBudget, RoundTrip, Sender, Tokens};
+use crate::protocol::path::{
+    Delays, Estimate, Estimates, Path, ReplyBudget, RoundTrip, Sender, Tokens, Uplink,
+};
 use crate::protocol::state::{KeyCache, Members, Progress, Record, Table};
 use crate::protocol::wire::{
-    FIELD_BYTES, Header, Message, NO_KEY, Probe, RecordsMessage, SAFE_DATAGRAM, Seal,
+    FIELD_BYTES, Header, Message, NO_KEY, Ping, Probe, RecordsMessage, SAFE_DATAGRAM, Seal,
     generation_hash, put_record, room_for_record,
 };
 use crate::stats::{Refusal, Stats};
@@ -31,9 +33,9 @@ pub(crate) enum Notice {
     /// A member's record has changed, and peers may not know yet.
     RecordChanged(PeerAddr),
     /// A map has changed since this version, and peers may not know yet.
-    MapChanged(PeerAddr, u64),
+    MapChanged(PeerAddr, u64, Urgency),
     /// A shared key has changed, and peers other than `source` may not know yet.
-    SharedChanged { key: Key, source: PeerAddr },
+    SharedChanged { key: Key, source: PeerAddr, urgency: Urgency },
     /// This node has the changes to a peer's table after `since`, up to `changes`.
     CaughtUp { peer: Path, since: u64, changes: u64 },
     /// This node is about to leave, and has nobody to hand the shared keys to.
@@ -63,6 +65,20 @@ pub(crate) enum Notice {
     SignOfLife(PeerAddr),
 }
 
+/// Whether someone is waiting for a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// The key keeps being rewritten, so the change can wait for the next batch.
+    Routine,
+    /// It is a rare change to a member's key. Only the owner can tell, so rumors say so.
+    Rare,
+    /// It is a transient entry or a shared write.
+    Awaited,
+}
+
+/// Rewriting a key within this time is routine.
+pub(crate) const ROUTINE_WITHIN: Duration = Duration::from_secs(10);
+
 /// The state that all components share.
 ///
 /// A function takes the whole context if it sends datagrams or notices, or needs many of the
@@ -81,7 +97,7 @@ pub(crate) struct Context {
     pub(crate) clock_adjustment_ms: i64,
     /// Whether this node has received the state of its cluster, or has started a cluster.
     pub(crate) has_joined: bool,
-    /// Whether this node has reached nobody in time, and has fallen back on its saved table.
+    /// Whether this node hasn't joined in time, and has fallen back on its saved table.
     pub(crate) has_booted_offline: bool,
     /// Whether this node is fetching a peer's table for the first time.
     pub(crate) awaits_table: bool,
@@ -91,13 +107,17 @@ pub(crate) struct Context {
     pub(crate) stats: Stats,
     pub(crate) incidents: Incidents,
     pub(crate) departures: Departures,
-    /// The lowest version of this node's map that a peer has just requested. It tells a publisher
-    /// how far behind its messages are.
-    pub(crate) requested_version: Option<(PeerAddr, u64)>,
-    /// The estimated round trip to an arbitrary member.
+    /// Whether every neighbor has fallen behind on this node's own map.
+    pub(crate) is_ahead_of_neighbors: bool,
+    /// The versions that this node's map had reached about once a second, oldest first. They tell
+    /// which of its entries were written within [`ROUTINE_WITHIN`].
+    pub(crate) recent_versions: VecDeque<(Instant, u64)>,
+    /// The estimated round trip to an arbitrary member. It times suspicions, and is the first guess
+    /// for each path.
     pub(crate) round_trip: RoundTrip,
-    /// Set once this node has begun to hand over its data.
     pub(crate) headway: Option<Headway>,
+    pub(crate) estimates: Estimates,
+    pub(crate) uplink: Uplink,
     pub(crate) tokens: Tokens,
     /// Set while a datagram is being handled.
     pub(crate) reply_budget: Option<ReplyBudget>,
@@ -120,8 +140,9 @@ impl Context {
     pub(crate) fn new(config: Config, members: Members, now: Instant, mut rng: Rng) -> Self {
         Context {
             departures: Departures::new(config.interval),
-            requested_version: None,
             headway: None,
+            is_ahead_of_neighbors: false,
+            recent_versions: VecDeque::new(),
             config,
             members,
             table: Table::default(),
@@ -136,6 +157,8 @@ impl Context {
             stats: Stats::default(),
             incidents: Incidents::default(),
             round_trip: RoundTrip::UNKNOWN,
+            estimates: Estimates::default(),
+            uplink: Uplink::default(),
             tokens: Tokens::new([rng.u64(..), rng.u64(..)]),
             reply_budget: None,
             seal: Arc::default(),
@@ -223,6 +246,21 @@ impl Context {
         sample(self.members.alive(), count, &mut self.rng)
     }
 
+    /// The estimate of the path to a peer.
+    pub(crate) fn estimate(&self, peer: PeerAddr) -> Estimate {
+        self.estimates.get(peer, self.round_trip)
+    }
+
+    pub(crate) fn estimate_mut(&mut self, peer: PeerAddr) -> &mut Estimate {
+        self.estimates.keep(self.now, peer, self.round_trip)
+    }
+
+    /// Adds a round-trip sample to the estimates for a peer and for the cluster.
+    pub(crate) fn measure(&mut self, peer: PeerAddr, sample: Duration) -> Delays {
+        self.note_round_trip(peer, sample);
+        self.estimates.keep(self.now, peer, self.round_trip).sample(self.now, sample)
+    }
+
     /// Adds a round-trip sample from one peer to the cluster-wide estimate.
     ///
     /// A node mostly talks to its own zone, but a suspicion has to last long enough for distant
@@ -301,6 +339,12 @@ impl Context {
     pub(crate) fn send_probe(&mut self, peer: PeerAddr) {
         let path = self.path_to(peer).bare();
         self.send(&path, &Message::Probe(Probe { peer }));
+    }
+
+    /// Asks a peer to return a ping.
+    pub(crate) fn send_ping(&mut self, peer: PeerAddr, id: u32) {
+        let path = self.path_to(peer).bare();
+        self.send(&path, &Message::Ping(Ping { id, is_answer: false }));
     }
 
     /// The bytes available for the lists in a message, if the datagram has to fit any path.

@@ -11,15 +11,13 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::clock::Limiter;
-use crate::protocol::state::Member;
+use crate::protocol::state::{Member, TRANSIENT_TTL};
 use crate::protocol::wire::Departure;
-use crate::value::MESSAGE_PREFIX;
+use crate::value::{COUNT_KEY, MESSAGE_PREFIX};
 
-/// A sender rewrites this key after every message.
-pub(crate) const COUNT_KEY: &str = "grapevine/message/count";
 /// The TTL of a message. Receivers work out ages from this and [`COUNT_TTL`], so both are part of
 /// the protocol rather than settings.
-pub(crate) const RETENTION: Duration = Duration::from_secs(60);
+pub(crate) const RETENTION: Duration = TRANSIENT_TTL;
 /// The TTL of [`COUNT_KEY`], which is as long as the longest grace period.
 pub(crate) const COUNT_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 

@@ -87,9 +87,9 @@ impl Maps<'_> {
         self.0.round_trip.mean()
     }
 
-    /// The peer that has requested part of this node's map in this step, and the lowest version.
-    pub(crate) fn take_requested_version(&mut self) -> Option<(PeerAddr, u64)> {
-        self.0.requested_version.take()
+    /// Whether every neighbor has fallen behind on this node's own map.
+    pub(crate) fn is_ahead_of_neighbors(&self) -> bool {
+        self.0.is_ahead_of_neighbors
     }
 
     pub(crate) fn departures(&self) -> &Departures {

@@ -8,10 +8,12 @@ use crate::config::{Limits, MAX_KEY_BYTES};
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
-use crate::protocol::context::{Context, Notice};
+use crate::protocol::context::{Context, Notice, ROUTINE_WITHIN, Urgency};
 use crate::protocol::listing;
 use crate::protocol::path::Path;
-use crate::protocol::state::{Applied, Change, Entry, Map, Member, Members, OwnMap, Replica};
+use crate::protocol::state::{
+    Applied, Change, Entry, Map, Member, Members, OwnMap, Replica, is_transient,
+};
 use crate::protocol::wire::{OwnerDelta, UPDATE_BYTES, UPDATE_ENTRY_BYTES};
 use crate::value::{Key, NAME_KEY, RESERVED_PREFIX, Value};
 
@@ -48,7 +50,8 @@ pub(super) fn store(
             break;
         }
     }
-    write(cx, |own, _| own.set(&key.into(), value, deadline));
+    let urgency = urgency_of(cx, key);
+    write(cx, urgency, |own, _| own.set(&key.into(), value, deadline));
     let version = cx.members.own().map().get(key).map_or(0, |entry| entry.version);
     // The deadline may have passed already.
     expire(cx);
@@ -151,17 +154,44 @@ pub(super) fn set_many(
 /// Deletes one of this node's keys, and returns the tombstone's version.
 pub(super) fn delete(cx: &mut Context, key: &str) -> Option<u64> {
     expire(cx);
-    let was_deleted = write(cx, |own, now| own.delete(now, key));
+    let urgency = urgency_of(cx, key);
+    let was_deleted = write(cx, urgency, |own, now| own.delete(now, key));
     was_deleted.then_some(cx.members.own().progress().max_version)
 }
 
+/// The urgency of the write to one of this node's keys that is about to happen.
+fn urgency_of(cx: &mut Context, key: &str) -> Urgency {
+    const PRECISION: Duration = Duration::from_secs(1);
+    let recent = &mut cx.recent_versions;
+    while recent.front().is_some_and(|(time, _)| cx.now - *time > ROUTINE_WITHIN) {
+        recent.pop_front();
+    }
+    if recent.back().is_none_or(|(time, _)| cx.now - *time >= PRECISION) {
+        recent.push_back((cx.now, cx.members.own().progress().max_version));
+    }
+    let is_recent = |old: &Entry| recent.front().is_some_and(|(_, version)| old.version > *version);
+    if is_transient(key) {
+        Urgency::Awaited
+    } else if cx.members.own().map().get(key).is_some_and(is_recent) {
+        Urgency::Routine
+    } else {
+        Urgency::Rare
+    }
+}
+
 /// Writes to this node's map and publishes the change. Returns whether there was one.
-fn write(cx: &mut Context, write: impl FnOnce(&mut OwnMap, Instant) -> Option<Change>) -> bool {
+fn write(
+    cx: &mut Context,
+    urgency: Urgency,
+    write: impl FnOnce(&mut OwnMap, Instant) -> Option<Change>,
+) -> bool {
     let from = cx.members.own().progress().max_version;
     let Some(change) = cx.members.change_own(|own| write(own, cx.now)) else { return false };
     note_for_layers(&mut cx.reserved_changes, cx.members.me(), change.key());
     listing::own_map_changed(cx, change);
-    cx.notify(Notice::MapChanged(cx.me(), from));
+    if cx.members.own().progress().max_version > from {
+        cx.notify(Notice::MapChanged(cx.me(), from, urgency));
+    }
     true
 }
 
@@ -186,7 +216,7 @@ pub(super) fn apply(
     let delta = &part.delta;
     // A new generation begins with a record.
     let member = cx.members.of_generation(owner, delta.generation);
-    let Some(held) = member.map(|member| member.progress()) else { return Applied::Nothing };
+    let Some(held) = member.map(|member| member.full_progress()) else { return Applied::Nothing };
     if delta.owner_version <= held.max_version && delta.gc_version <= held.gc_version {
         // Most changes arrive twice.
         return Applied::Nothing;
@@ -195,12 +225,26 @@ pub(super) fn apply(
     let limits = limits_for(&cx.members, &cx.config.limits, owner);
     let mut refused = Vec::new();
     let mut keys = std::mem::take(&mut cx.key_cache);
-    let entries = part.entries.clone().flatten().map(|entry| entry.to_entry(age, &mut keys));
+    let mut urgency = if delta.is_rare { Urgency::Rare } else { Urgency::Routine };
+    let entries = part.entries.clone().flatten().map(|entry| {
+        if urgency == Urgency::Routine
+            && entry.version > held.max_version
+            && is_transient(entry.key)
+        {
+            urgency = Urgency::Awaited;
+        }
+        entry.to_entry(age, &mut keys)
+    });
+    let has_joined = cx.has_joined;
     let mut applied = Applied::Nothing;
     let mut has_all_values = true;
     change_copy(cx, owner, |copy, changed| {
         applied = copy.apply(now, delta, entries, &limits, changed, |reason| refused.push(reason));
         has_all_values = copy.map().has_all_values();
+        if !has_joined {
+            // They are from before this node's time.
+            copy.decline_transient();
+        }
     });
     cx.key_cache = keys;
     for reason in refused {
@@ -208,11 +252,15 @@ pub(super) fn apply(
     }
     match applied {
         Applied::Forward => {
-            if let Some(member) = cx.members.get(owner) {
-                cx.departures.map_changed(now, owner, member);
+            let Some(member) = cx.members.get(owner) else { return applied };
+            cx.departures.map_changed(now, owner, member);
+            let progress = member.progress();
+            let full = member.full_progress();
+            if is_recent && full != held && !delta.omits_transient {
+                cx.notify(Notice::MapChanged(owner, held.max_version, urgency));
             }
-            if is_recent {
-                cx.notify(Notice::MapChanged(owner, held.max_version));
+            if full != progress && delta.omits_transient {
+                cx.notify(Notice::MissingEntries { owner, progress, source: *source, is_recent });
             }
             if !has_all_values {
                 cx.notify(Notice::MissingValues(owner, *source));
@@ -307,7 +355,8 @@ pub(super) fn next_deadline(members: &Members, grace: Duration) -> Option<Instan
 pub(super) fn expire(cx: &mut Context) {
     let now = cx.now;
     while cx.members.own().map().next_deadline().is_some_and(|deadline| deadline <= now) {
-        write(cx, OwnMap::expire_next);
+        // Every member expires its own copy, so nobody is waiting for the tombstone.
+        write(cx, Urgency::Routine, OwnMap::expire_next);
     }
     while let Some((deadline, owner)) = cx.members.next_deadline()
         && deadline <= now

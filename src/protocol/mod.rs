@@ -27,6 +27,7 @@ mod broadcast;
 mod anti_entropy;
 mod join;
 mod transfer;
+mod serve;
 mod shared;
 mod ping;
 pub(crate) mod saving;

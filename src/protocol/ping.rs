@@ -34,8 +34,7 @@ impl Pings {
     pub(super) fn begin(&mut self, cx: &mut Context, peer: PeerAddr) -> PingId {
         self.last_id = self.last_id.wrapping_add(1);
         let id = PingId(self.last_id);
-        let ping = Ping { id: id.0, is_answer: false };
-        cx.send(&cx.path_to(peer).bare(), &Message::Ping(ping));
+        cx.send_ping(peer, id.0);
         self.sent.push(Sent { id, peer, at: cx.now, round_trip: None });
         id
     }

@@ -17,10 +17,6 @@ pub trait Published: Clone {
     /// Selects events for one subscription.
     type Filter: std::fmt::Debug;
 
-    /// The maximum number of [bytes](Published::bytes) in a queue. A single larger event is still
-    /// accepted.
-    const MAX_QUEUED_BYTES: Option<usize> = None;
-
     /// Whether the filter selects this event.
     fn passes(&self, filter: &Self::Filter) -> bool;
 
@@ -35,7 +31,7 @@ pub trait Published: Clone {
         1
     }
 
-    /// The size of the event, for [`Published::MAX_QUEUED_BYTES`].
+    /// The size of the event, for queues that limit their bytes.
     fn bytes(&self) -> usize {
         0
     }
@@ -62,6 +58,7 @@ impl Published for Event {
 #[derive(Debug)]
 pub struct Subscribers<E: Published = Event> {
     list: Vec<Subscriber<E>>,
+    max_bytes: Option<usize>,
     missed: u64,
     closed: bool,
 }
@@ -70,6 +67,7 @@ pub struct Subscribers<E: Published = Event> {
 struct Subscriber<E: Published> {
     filter: E::Filter,
     capacity: usize,
+    max_bytes: Option<usize>,
     sender: Sender<E>,
     /// Removes the oldest event when the queue is full.
     receiver: Receiver<E>,
@@ -89,7 +87,7 @@ struct Sizes {
 impl<E: Published> Subscriber<E> {
     fn has_room_for(&mut self, event: &E) -> bool {
         let queued = self.sender.len();
-        let Some(max_bytes) = E::MAX_QUEUED_BYTES else { return queued < self.capacity };
+        let Some(max_bytes) = self.max_bytes else { return queued < self.capacity };
         // Events only ever leave at the front, so the length tells which ones are gone.
         while self.sizes.each.len() > queued {
             self.sizes.total -= self.sizes.each.pop_front().unwrap_or(0);
@@ -98,7 +96,7 @@ impl<E: Published> Subscriber<E> {
     }
 
     fn push(&mut self, event: &E) {
-        if E::MAX_QUEUED_BYTES.is_some() {
+        if self.max_bytes.is_some() {
             self.sizes.each.push_back(event.bytes());
             self.sizes.total += event.bytes();
         }
@@ -109,11 +107,16 @@ impl<E: Published> Subscriber<E> {
 
 impl<E: Published> Default for Subscribers<E> {
     fn default() -> Self {
-        Subscribers { list: Vec::new(), missed: 0, closed: false }
+        Subscribers { list: Vec::new(), max_bytes: None, missed: 0, closed: false }
     }
 }
 
 impl<E: Published> Subscribers<E> {
+    /// Limits the [bytes](Published::bytes) in each queue. A single larger event is still accepted.
+    pub(crate) fn with_max_bytes(max_bytes: usize) -> Self {
+        Subscribers { max_bytes: Some(max_bytes), ..Subscribers::default() }
+    }
+
     /// Adds a subscription that buffers up to `capacity` events.
     pub fn subscribe(
         this: &Arc<Mutex<Self>>,
@@ -128,9 +131,11 @@ impl<E: Published> Subscribers<E> {
         let waker = Waker(wakeup.clone());
         let mut subscribers = this.lock();
         if !subscribers.closed {
+            let max_bytes = subscribers.max_bytes;
             subscribers.list.push(Subscriber {
                 filter,
                 capacity,
+                max_bytes,
                 sender,
                 receiver: receiver.clone(),
                 missed: missed.clone(),

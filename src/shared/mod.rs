@@ -115,7 +115,7 @@ impl SharedKeys {
     /// Blocks until you can rely on reads, or until `timeout` elapses.
     ///
     /// That is normally when the node has joined. But a node that has a saved table in its
-    /// [data directory](crate::Config::data_dir), and has reached nobody 10 seconds after its start,
+    /// [data directory](crate::Config::data_dir), and hasn't joined 10 seconds after its start,
     /// falls back on that table. It still isn't ready then, and writes fail immediately until it
     /// has joined.
     ///

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 
-/// One direction of a host's connection to the network, for [`Sim::set_links`](super::Sim::set_links).
+/// One direction of a host's connection to the network, for
+/// [`Sim::set_links`](super::Sim::set_links).
 ///
 /// Datagrams cross a link one after the other, whichever peer they are for, and wait in its queue
 /// meanwhile. Their IP and UDP headers count toward the rate.

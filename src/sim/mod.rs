@@ -27,6 +27,7 @@
 //!
 //! To crash a node, call [`Node::stop`] or [`Sim::cut_power`]. To restart it, start a new node with
 //! the same `bind` address. Seeds can be hostnames: see [`Sim::set_hostname`].
+//! To put a host behind a slow or distant link, call [`Sim::set_links`].
 //! [Data directories](crate::Builder::data_dir) are kept in memory, and identified by their paths.
 //! A key file is read only at the start, and a service can't start on a simulated node.
 

@@ -49,9 +49,9 @@ pub struct Faults {
     /// The size limit for datagrams in bytes, or `None` for no limit. Larger datagrams are dropped,
     /// as on a path with a small MTU.
     pub largest: Option<usize>,
-    /// The bandwidth from each node to each other node, or `None` for no limit. Datagrams that would
-    /// be queued for more than a second are dropped. To limit all of a host's traffic together, use
-    /// a [`Link`].
+    /// The bandwidth from each node to each other node, or `None` for no limit. Datagrams that
+    /// would be queued for more than a second are dropped. To limit all of a host's traffic
+    /// together, use a [`Link`].
     pub bytes_per_second: Option<u64>,
 }
 

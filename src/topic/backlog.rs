@@ -2,13 +2,12 @@
 //!
 //! This is a leaky bucket that only this node's messages fill, so a quiet publisher never waits,
 //! however busy the cluster is. It drains at the rate that the send budget sustains. The network
-//! or other writers may leave less than that, which shows when peers request old messages.
+//! or other writers may leave less than that, which shows when its neighbors fall behind.
 
 use std::time::Duration;
 
 use crate::config::Config;
 use crate::instant::Instant;
-use crate::member::PeerAddr;
 
 /// A publisher waits while its backlog would take longer than this to send.
 const LIMIT: Duration = Duration::from_secs(4);
@@ -16,7 +15,7 @@ const LIMIT: Duration = Duration::from_secs(4);
 const TURNOVER: Duration = Duration::from_secs(8);
 /// The number of members that usually get a message directly from its sender.
 const RECEIVERS: usize = 4;
-/// A peer is lagging if it requests a message that is older than this.
+/// A publisher stays slow for this long after its neighbors have caught up.
 const LAG: Duration = Duration::from_secs(3);
 /// While peers are lagging, the backlog drains this many times more slowly.
 const SLOWDOWN: u32 = 64;
@@ -27,8 +26,6 @@ pub(super) struct Backlog {
     sending_time: Duration,
     updated: Instant,
     lagging_until: Instant,
-    /// The last peer that was lagging, and when.
-    laggard: Option<(PeerAddr, Instant)>,
 }
 
 impl Backlog {
@@ -50,23 +47,11 @@ impl Backlog {
         self.sending_time = self.sending_time.min(cost);
     }
 
-    /// Notes that one of `peers` has requested a message of this age. If it lags while the others
-    /// keep up, the problem is at its end, and must not keep messages from everyone else.
-    pub(super) fn note_request(
-        &mut self,
-        now: Instant,
-        peer: PeerAddr,
-        age: Duration,
-        peers: usize,
-    ) {
-        if age <= LAG {
-            return;
-        }
-        let previous = self.laggard.replace((peer, now));
-        if peers == 1 || previous.is_some_and(|(other, at)| other != peer && now - at <= LAG) {
-            self.drain(now);
-            self.lagging_until = now + LAG;
-        }
+    /// Notes that no neighbor keeps up. While any does, the problem is at the others' end, and must
+    /// not keep messages from everyone else.
+    pub(super) fn slow_down(&mut self, now: Instant) {
+        self.drain(now);
+        self.lagging_until = now + LAG;
     }
 
     fn drain(&mut self, now: Instant) {

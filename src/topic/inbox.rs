@@ -19,8 +19,9 @@ use crate::runtime::subscription::{Subscribers, Subscription};
 use crate::stats::Refusal;
 use crate::sync::Mutex;
 use crate::topic::losses::Losses;
+use crate::topic::outbox::Room;
 use crate::topic::record::{Body, Record};
-use crate::topic::{Delivery, Message, QUEUE_MESSAGES};
+use crate::topic::{Delivery, Message};
 use crate::value::{Key, MESSAGE_PREFIX};
 
 /// How often to check whether the large message that holds others back has expired or is gone.
@@ -45,6 +46,8 @@ pub(super) struct Inbox {
     next_recheck: Instant,
     losses: Losses,
     subscribers: BTreeMap<Key, Arc<Mutex<Subscribers<Delivery>>>>,
+    /// The limits of each subscriber's queue.
+    room: Room,
     is_stopped: bool,
 }
 
@@ -78,18 +81,19 @@ impl Inbox {
         for (peer, _) in maps.members().iter() {
             news.changes.extend(maps.keys(peer, MESSAGE_PREFIX).into_iter().map(|key| (peer, key)));
         }
-        let mut inbox = Inbox::default();
+        let mut inbox = Inbox { room: Room::of_queue(&maps.config().limits), ..Inbox::default() };
         inbox.update(maps, &news);
         inbox
     }
 
     pub(super) fn subscribe(&mut self, topic: &Key) -> Subscription<Delivery> {
         self.subscribers.retain(|_, subscribers| !subscribers.lock().is_empty());
-        let subscribers = self.subscribers.entry(topic.clone()).or_default();
+        let new = || Arc::new(Mutex::new(Subscribers::with_max_bytes(self.room.bytes)));
+        let subscribers = self.subscribers.entry(topic.clone()).or_insert_with(new);
         if self.is_stopped {
             subscribers.lock().close();
         }
-        Subscribers::subscribe(subscribers, (), QUEUE_MESSAGES)
+        Subscribers::subscribe(subscribers, (), self.room.slots)
     }
 
     pub(super) fn update(&mut self, maps: &mut Maps<'_>, news: &News) {
@@ -198,15 +202,16 @@ impl Inbox {
         }
     }
 
-    /// The generation and version of a sender's first message whose payload is still being fetched.
+    /// The generation and version of a sender's first message that is still being fetched.
     /// Those from before this node began to listen aren't worth waiting for.
     fn first_awaited(&self, maps: &Maps<'_>, sender: PeerAddr) -> Option<(u64, u64)> {
         self.listening_since?;
         let generation = generation_of(maps, sender);
         let counted = counted(&self.streams, sender, generation);
-        let versions =
-            maps.of(sender)?.awaited_messages(maps.now()).map(|(_, it)| it.entry.version);
-        Some((generation, versions.filter(|version| *version > counted).min()?))
+        let map = maps.of(sender)?;
+        let awaited = map.awaited_transient(maps.now()).map(|(_, it)| it.entry.version);
+        let awaited = awaited.filter(|version| *version > counted);
+        Some((generation, awaited.chain(map.omitted().missing_after).min()?))
     }
 
     fn deliver(

@@ -33,11 +33,6 @@ use record::MAX_TOPIC_BYTES;
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// A throttled publisher sleeps at least this long, so that it doesn't wake up for every message.
 const MIN_PAUSE: Duration = Duration::from_millis(5);
-/// The maximum number of messages queued for one subscriber. A whole backlog arrives at once when a
-/// partition heals, so this is as much as a sender retains with the default limits.
-const QUEUE_MESSAGES: usize = 16_384;
-/// The maximum payload bytes queued for one subscriber. A single larger message is still accepted.
-const QUEUE_BYTES: usize = 16 << 20;
 
 /// A named channel on which any member can send messages to all subscribers in the cluster.
 ///
@@ -188,9 +183,9 @@ impl Topic {
     /// Subscribes to future messages. If the node hasn't joined yet, delivery starts when it does.
     /// Earlier messages are not replayed.
     ///
-    /// Each subscription buffers up to 16,384 messages or 16 MiB. Beyond that, the oldest are
-    /// dropped and reported as [`Delivery::Missed`]. The subscription doesn't keep the node
-    /// running.
+    /// Each subscription buffers up to 16,384 messages or 16 MiB, or as much as a sender retains if
+    /// that is more. Beyond that, the oldest are dropped and reported as [`Delivery::Missed`]. The
+    /// subscription doesn't keep the node running.
     pub fn subscribe(&self) -> Subscription<Delivery> {
         self.node.subscribe_to(|topics: &mut Topics| topics.inbox.subscribe(&self.name))
     }
@@ -209,8 +204,6 @@ impl Message {
 #[doc(hidden)]
 impl Published for Delivery {
     type Filter = ();
-
-    const MAX_QUEUED_BYTES: Option<usize> = Some(QUEUE_BYTES);
 
     fn passes(&self, (): &()) -> bool {
         true

@@ -9,12 +9,12 @@ use std::time::Duration;
 use crate::config::Limits;
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::protocol::departures::{COUNT_KEY, COUNT_TTL, RETENTION};
+use crate::protocol::departures::{COUNT_TTL, RETENTION};
 use crate::protocol::layer::Maps;
 use crate::protocol::state::Entry;
 use crate::topic::backlog::{self, Backlog};
 use crate::topic::record::{Body, Record};
-use crate::value::{Key, MESSAGE_PREFIX, Value};
+use crate::value::{COUNT_KEY, Key, MESSAGE_PREFIX, Value};
 
 /// Messages may use a map's limits divided by this number.
 const PARTS_OF_A_MAP: usize = 4;
@@ -46,17 +46,16 @@ pub(super) struct Outbox {
 #[derive(Debug)]
 struct Retained {
     published: Instant,
-    version: u64,
     slot: usize,
     bytes: usize,
     cost: Duration,
 }
 
 /// The part of this node's map that messages may use.
-#[derive(Clone, Copy)]
-struct Room {
-    slots: usize,
-    bytes: usize,
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Room {
+    pub(super) slots: usize,
+    pub(super) bytes: usize,
 }
 
 impl Room {
@@ -65,6 +64,13 @@ impl Room {
             slots: limits.keys.div_ceil(PARTS_OF_A_MAP),
             bytes: limits.map_bytes.div_ceil(PARTS_OF_A_MAP),
         }
+    }
+
+    /// The room in a subscriber's queue. A sender's whole backlog arrives at once when a partition
+    /// heals. Lower limits don't shrink it, because there may be many senders.
+    pub(super) fn of_queue(limits: &Limits) -> Room {
+        let (room, usual) = (Room::new(limits), Room::new(&Limits::default()));
+        Room { slots: room.slots.max(usual.slots), bytes: room.bytes.max(usual.bytes) }
     }
 
     fn share_of(self, bytes: usize) -> f64 {
@@ -107,11 +113,10 @@ impl Outbox {
         }
         let slot = self.free_slots.first().copied().unwrap_or(self.retained.len());
         maps.set(&key_of(slot), encoded, Some(now + RETENTION))?;
-        let version = maps.members().own().progress().max_version;
         self.free_slots.remove(&slot);
         let peers = maps.members().alive().len();
         let cost = backlog::cost(maps.config(), peers, wire_bytes, room.share_of(bytes));
-        self.retained.push_back(Retained { published: now, version, slot, bytes, cost });
+        self.retained.push_back(Retained { published: now, slot, bytes, cost });
         self.retained_bytes += bytes;
         self.retained_cost += cost;
         self.count += 1;
@@ -131,11 +136,8 @@ impl Outbox {
             let _ = self.write_count(maps);
         }
         maps.stats().messages_retained = self.retained.len();
-        let Some((peer, version)) = maps.take_requested_version() else { return };
-        let index = self.retained.partition_point(|message| message.version < version);
-        if let Some(message) = self.retained.get(index) {
-            let peers = maps.members().alive().len();
-            self.backlog.note_request(now, peer, now - message.published, peers);
+        if maps.is_ahead_of_neighbors() && !self.retained.is_empty() {
+            self.backlog.slow_down(now);
             self.allow_time_to_spread(maps);
         }
     }
@@ -205,4 +207,15 @@ impl Outbox {
 
 fn key_of(slot: usize) -> String {
     format!("{MESSAGE_PREFIX}{slot}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queue_of_a_subscriber_follows_the_limits_upward_only() {
+        let slots = |keys| Room::of_queue(&Limits { keys, ..Limits::default() }).slots;
+        assert_eq!([100, 65_536, 400_000].map(slots), [16_384, 16_384, 100_000]);
+    }
 }

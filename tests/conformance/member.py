@@ -1,5 +1,6 @@
 """A small member of a Grapevine cluster. README.md lists what it leaves out."""
 
+import heapq
 import itertools
 import os
 import select
@@ -13,10 +14,11 @@ from wire import groups, hash32, hash64, pack, unpack
 
 JOINING, PROBE_REPLY = 1, 2  # the flags of a heartbeat
 PAGE_COMPLETE, PAGE_JOINING = 1, 2  # the flags of a page
-RESPONSE_LIMITS = (16, 1152, 0)  # the `datagrams`, `size` and `exempt` of our requests
+RESPONSE_LIMITS = (16, 1152, 0)  # the `datagrams`, `size` and `pace` of our requests
 OVERHEAD = 200  # enough bytes for the envelope, the header and the fixed fields of a piece
 NO_SUBSTITUTE = 2**64 - 1  # the `after` of a fetch that accepts no other value
 BUCKETS = 8
+ROUTINE_WITHIN = 10  # seconds; any other write to a key is a rare change
 FAREWELL = 1  # the ID of the only rumor for which we want acks
 
 # A request that awaits its response, with the bytes of the value or page that have arrived.
@@ -55,6 +57,7 @@ class Member:
         self.heartbeat_counter = itertools.count(1)
         self.request_ids = itertools.count(1)
         self.pending = {}  # request ID -> Pending
+        self.paced = []  # a heap of (when it is due, receiver, request ID, sequence, message)
         self.answered = set()  # (sender, generation, request ID)
         self.pages = {}  # hash -> a page that we have served
         self.farewell_acks = set()
@@ -74,6 +77,9 @@ class Member:
             timeout = 0
             if body := self.envelope.open(self.socket.recv(65536)):
                 self.receive(*wire.decode(body))
+        while self.paced and self.paced[0][0] <= time.monotonic():
+            _, to, _, _, message = heapq.heappop(self.paced)
+            self.send(to, message)
 
     def join(self, seed):
         self.seed = wire.parse_address(seed)
@@ -115,6 +121,8 @@ class Member:
         elif self.seed:
             self.compare(self.seed)
         self.table.expire()
+        for member in self.members.values():
+            member.drop_expired_transient()
         for key, entry in list(self.me.entries.items()):
             if ttl_until(entry.deadline) == 0:
                 self.write(key, True)
@@ -182,14 +190,17 @@ class Member:
         self.send(to, request)
 
     def respond(self, to, request, layout, contents):
-        """Send a delta or piece message for each of `contents`, up to the request's limit."""
+        """Send a delta or piece message for each of `contents`, within the request's limits."""
+        now = time.monotonic()
         for sequence, fields in enumerate(contents[: request.datagrams]):
             end = wire.MORE
             if sequence + 1 == len(contents):
                 end = wire.COMPLETE
             elif sequence + 1 == request.datagrams:
                 end = wire.LIMIT_REACHED
-            self.send(to, layout(request.id, sequence, end, *fields))
+            due = now + sequence * wire.gap_of(request)
+            message = layout(request.id, sequence, end, *fields)
+            heapq.heappush(self.paced, (due, to, request.id, sequence, message))
 
     def on_retry(self, header, retry):
         pending = self.pending.pop(retry.id, None)
@@ -316,10 +327,13 @@ class Member:
     # Maps
 
     def write(self, key, content, ttl=None):
+        old = self.me.entries.get(key)
+        is_routine = content is True or (old and time.monotonic() - old.written < ROUTINE_WITHIN)
         self.me.max_version += 1
         self.me.entries[key] = MapEntry(self.me.max_version, content, deadline_after(ttl))
         for delta in self.me.deltas_after(self.me.max_version - 1):
-            self.spread(deltas=self.encode_delta(delta))
+            flags = 0 if is_routine else wire.RARE
+            self.spread(deltas=self.encode_delta(delta._replace(flags=flags)))
 
     def encode_delta(self, delta):
         return pack(delta._replace(generation=self.relative(delta.generation)))
@@ -328,7 +342,8 @@ class Member:
         if not peer.is_complete():
             copy = (self.relative(peer.generation), peer.max_version, peer.gc_version)
             digest = pack(peer.address, *copy, 0)
-            self.request(peer.address, wire.Digests(None, *RESPONSE_LIMITS, 0, digest))
+            flags = 0 if self.has_joined() else wire.LASTING_ONLY
+            self.request(peer.address, wire.Digests(None, *RESPONSE_LIMITS, flags, digest))
         for key, entry in peer.entries.items():
             if entry.needs_fetch():
                 size = entry.content
@@ -338,10 +353,11 @@ class Member:
 
     def on_digests(self, header, request):
         contents = []
+        lasting_only = bool(request.flags & wire.LASTING_ONLY)
         for owner, generation, max_version, gc_version, _ in groups(unpack(request.digests), 5):
             if owner in self.members:
                 copy = (self.absolute(header, generation), max_version, gc_version)
-                deltas = self.members[owner].answer_digest(*copy)
+                deltas = self.members[owner].answer_digest(*copy, lasting_only)
                 contents += [[self.encode_delta(delta)] for delta in deltas]
         self.respond(header.sender, request, wire.Deltas, contents or [[b""]])
 

@@ -1,7 +1,7 @@
 """What members replicate: a record and a map for each member, and one table of shared keys."""
 
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import wire
 from wire import hash32, hash64, pack, unpack
@@ -10,6 +10,7 @@ LARGE_VALUE = 800  # bytes; above this, we send the value ID and let the receive
 MAX_SKEW = 600_000_000  # microseconds
 PERMANENT = 2**31  # the flag in `keep`
 DAY = 24 * 3600
+TRANSIENT_TTL = 60_000  # milliseconds
 
 
 def deadline_after(ttl):
@@ -22,6 +23,10 @@ def ttl_until(deadline):
 
 def tombstone_ttl(keep):
     return (keep % PERMANENT + 60) * 1000
+
+
+def is_transient(key):
+    return key.startswith("grapevine/message/") and key != "grapevine/message/count"
 
 
 def record_hash(record):
@@ -39,6 +44,7 @@ class MapEntry:
     deadline: float = None
     value_hash: int = None
     update_continues: bool = False
+    written: float = field(default_factory=time.monotonic)
 
     def has_value(self):
         return isinstance(self.content, bytes) and ttl_until(self.deadline) != 0
@@ -59,6 +65,8 @@ class MapEntry:
         return wire.Entry(key, self.content, step, ttl, self.value_hash, flags)
 
     def hash(self, key):
+        if is_transient(key):
+            return 0
         prefix = (self.version, key.encode(), b"\xff")
         if self.is_tombstone():
             return hash64(*prefix, b"\x00")
@@ -79,6 +87,7 @@ class MemberState:
         self.max_version = 1 if record.max_version == 1 else 0  # version 1 is the empty map
         self.gc_version = 0
         self.owner_version = 1
+        self.omitted_up_to = 0  # we may lack transient entries up to this version
 
     def is_alive(self):
         return self.status % 4 == wire.ALIVE
@@ -99,22 +108,26 @@ class MemberState:
         entry = self.entries.get(key)
         return unpack(entry.content)[0] if entry and entry.has_value() else None
 
-    def answer_digest(self, generation, max_version, gc_version):
+    def answer_digest(self, generation, max_version, gc_version, lasting_only):
         """Follow the table in "Answering a digest"."""
         if self.max_version < self.gc_version or generation > self.generation:
             return []
         if generation < self.generation:
-            return self.deltas_after(0)
+            return self.deltas_after(0, 0, lasting_only)
         if max(max_version, self.max_version) < gc_version:
             return []
         if max(max_version, gc_version) < self.gc_version:
-            return self.deltas_after(0)
-        return self.deltas_after(max_version, gc_version)
+            return self.deltas_after(0, 0, lasting_only)
+        return self.deltas_after(max_version, gc_version, lasting_only)
 
-    def deltas_after(self, start, their_gc_version=0):
+    def deltas_after(self, start, their_gc_version=0, lasting_only=False):
         """One delta for each entry or atomic update, so that each fits in a datagram."""
         gc_version = max(self.gc_version, their_gc_version)
-        keys = {entry.version: key for key, entry in self.entries.items()}
+        keys = {
+            entry.version: key
+            for key, entry in self.entries.items()
+            if not is_transient(key) or not (lasting_only or ttl_until(entry.deadline) == 0)
+        }
         entries = b""
         previous = start
         for version in range(start + 1, self.max_version + 1):
@@ -127,7 +140,8 @@ class MemberState:
             if entries or version == self.max_version:
                 ahead = max(self.owner_version, self.max_version) - version
                 versions = (version - start, gc_version, ahead)
-                yield wire.Delta(self.address, self.generation, start, entries, *versions)
+                flags = wire.OMITS_TRANSIENT if lasting_only or start < self.omitted_up_to else 0
+                yield wire.Delta(self.address, self.generation, start, entries, *versions, flags)
                 entries = b""
                 start = version
 
@@ -148,15 +162,26 @@ class MemberState:
         if outdated or delta.start > self.max_version:
             return
         self.drop_tombstones(delta.gc_version)
+        if delta.flags & wire.OMITS_TRANSIENT and end > self.max_version:
+            self.omitted_up_to = end
         version = delta.start
         for entry in wire.read_all(wire.Entry, delta.entries):
             version += entry.step
+            is_value = entry.content is not None and entry.content is not True
+            is_brief = entry.ttl is not None and entry.ttl <= TRANSIENT_TTL
+            if is_transient(entry.key) and is_value and not is_brief:
+                continue
             if version > self.max_version:
                 continues = bool((entry.flags or 0) & 1)
                 self.entries[entry.key] = MapEntry(
                     version, entry.content, deadline_after(entry.ttl), entry.hash, continues
                 )
         self.max_version = max(self.max_version, end)
+
+    def drop_expired_transient(self):
+        for key, entry in list(self.entries.items()):
+            if is_transient(key) and ttl_until(entry.deadline) == 0:
+                del self.entries[key]
 
     def drop_tombstones(self, gc_version):
         if self.gc_version < gc_version <= self.max_version:

@@ -154,11 +154,29 @@ class Conformance(unittest.TestCase):
         self.assertEqual(self.member.table.get("last"), 1)
         self.let_an_agent_leave(agent)
 
+    def test_messages_are_transient(self):
+        self.start_member(WatchedMember, "127.0.0.1", key=None)
+        agent = self.start_agent()
+        agent.do("publish", topic="news", value="before the join")
+        self.member.join(agent.address)
+        self.until(self.member.has_joined)
+        copy = self.member.members[wire.parse_address(agent.address)]
+        self.assertNotIn("grapevine/message/0", copy.entries)
+        self.assertGreater(copy.omitted_up_to, 0)
+
+        agent.do("publish", topic="news", value="after the join")
+        self.until(lambda: copy.get("grapevine/message/1"))
+        newcomer = self.start_agent(f"--seed={self.member.address}")
+        self.assertEqual(newcomer.do("wait_joined")["alive"], 3)
+        self.go_quiet(intervals=3)  # the checksums match, although every copy is different
+        self.check_that_nothing_went_wrong()
+
     def run_life_cycle(self, member_type, host, key):
         self.start_member(member_type, host, key)
         first = self.join_an_agent()
         second = self.let_an_agent_join()
         self.exchange_keys(first)
+        self.fetch_announced_entries(first)
         self.fetch_large_values(second)
         self.share_keys_by_rumor(first)
         self.share_large_values(second)
@@ -212,6 +230,16 @@ class Conformance(unittest.TestCase):
         self.until_all(lambda each: each.saw("expire", key="brief"))
         wanted = {"brief": None, "lasting": 2, "a": 1, "b": 2, "role": None}
         self.until(lambda: {key: self.member.get(agent.address, key) for key in wanted} == wanted)
+
+    def fetch_announced_entries(self, agent):
+        """Act like a lazy link, and keep anti-entropy from helping."""
+        me = self.member.me
+        with self.member.losing(wire.Rumor):
+            self.member.set("lazy", "fetched")
+        announcement = wire.Delta(me.address, me.generation, me.max_version, b"", span=0)
+        self.member.spread(deltas=self.member.encode_delta(announcement))
+        with self.member.losing(wire.Compare, wire.Records):
+            self.until(lambda: agent.saw("update", key="lazy", value="fetched"))
 
     def fetch_large_values(self, agent):
         agent.do("set", key="large", value=LARGE)

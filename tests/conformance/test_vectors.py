@@ -136,7 +136,7 @@ def items():
         "`k` = 1, in an update that continues": pack(wire.Entry("k", pack(1), flags=1)),
         "`k` has expired by the sender's clock": pack(["k", True, 1, 0]),
         "The owner's tombstone for the expired `k`": pack(["k", True]),
-        "The delta": pack(wire.Delta(owner, 0, 6, b"", span=2, gc_version=8, ahead=3)),
+        "The delta": pack(wire.Delta(owner, 0, 6, b"", span=2, gc_version=8, ahead=3)[:-1]),
         "A's record with two unknown fields": msgpack.packb(extended, use_single_float=True),
         "The message": pack([0, 0x11223344, 2, 1500, "news", pack("hi")]),
         "The count after it": b"\x93" + pack(1, 0x11223344) + b"\xcf" + (3).to_bytes(8, "big"),

@@ -19,15 +19,15 @@ Report = namedtuple("Report", "member counter age")
 Rumor = namedtuple("Rumor", "id flags acks records deltas shared", defaults=[b""])
 Records = namedtuple("Records", "records")
 Compare = namedtuple("Compare", "id start parts table_sum", defaults=[0])
-Digests = namedtuple("Digests", "id datagrams size exempt snapshot digests")
+Digests = namedtuple("Digests", "id datagrams size pace flags digests")
 Deltas = namedtuple("Deltas", "id sequence end deltas")
 Fetch = namedtuple(
-    "Fetch", "id datagrams size exempt owner generation key value_size value_hash after ranges"
+    "Fetch", "id datagrams size pace owner generation key value_size value_hash after ranges"
 )
 Piece = namedtuple("Piece", "id sequence end value_size value_hash version ttl offset bytes")
 Retry = namedtuple("Retry", "id")
 Ping = namedtuple("Ping", "id flags")
-Pull = namedtuple("Pull", "id datagrams size exempt query")
+Pull = namedtuple("Pull", "id datagrams size pace query")
 Handover = namedtuple("Handover", "since changes table_sum")
 Receipt = namedtuple("Receipt", "since changes leaving")
 Departures = namedtuple("Departures", "departures")
@@ -46,13 +46,15 @@ Record = namedtuple(
     defaults=[None],
 )
 Delta = namedtuple(
-    "Delta", "owner generation start entries span gc_version ahead", defaults=[1, 0, 0]
+    "Delta", "owner generation start entries span gc_version ahead flags", defaults=[1, 0, 0, 0]
 )
 Entry = namedtuple("Entry", "key content step ttl hash flags", defaults=[1, None, None, None])
 SharedRecord = namedtuple("SharedRecord", "type timestamp lead writer keep value", defaults=[None])
 
 ALIVE, FAILED, LEFT, FORGOTTEN = range(4)  # a status, modulo 4
 MORE, COMPLETE, LIMIT_REACHED, WAITING = range(4)  # the `end` of a response
+OMITS_TRANSIENT, RARE = 1, 2  # the flags of a delta
+SNAPSHOT, LASTING_ONLY = 1, 2  # the flags of a digest
 DIFFERENCES, KEYS, REST_OF_PAGE = range(3)  # the type of a pull's query
 VALUE, TOMBSTONE = range(2)  # the type of a shared record
 
@@ -87,6 +89,11 @@ def read_deltas(sequence):
             delta = delta._replace(owner=owner.to_bytes(len(previous), "big"))
         deltas.append(delta)
     return deltas
+
+
+def gap_of(request):
+    """The seconds that a request asks us to leave between the datagrams of its response."""
+    return (request.pace >> 1) % 2**20 / 10**6
 
 
 def groups(fields, size):

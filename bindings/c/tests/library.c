@@ -244,7 +244,7 @@ static void extreme_values_are_read_unchanged(gv_node *node) {
 }
 
 static void a_slow_subscriber_is_told_how_many_it_missed(void) {
-    const char *settings[] = {"limits.value_bytes", "8000000", "limits.map_bytes", "200000000", NULL};
+    const char *settings[] = {"limits.value_bytes", "8000000", NULL};
     const size_t size = 6000000; /* two fit in the queue of a subscriber */
     gv_node *node = gv_start(settings);
     gv_messages *messages = gv_subscribe_topic(node, "bulk");

@@ -142,8 +142,7 @@ describe('shared keys and topics', { concurrency: 4 }, () => {
   })
 
   test('a slow subscriber is told exactly how many messages it has missed', async (t) => {
-    // By default, a member retains no more of its own messages than a subscription buffers.
-    const node = await start(t, { 'limits.map_bytes': 256 << 20 })
+    const node = await start(t)
     const topic = node.topic('bulk')
     const subscription = await topic.subscribe()
     const padding = 'x'.repeat(60_000)

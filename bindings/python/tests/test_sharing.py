@@ -93,7 +93,7 @@ def test_every_subscriber_gets_the_messages_in_order(node, other):
 
 
 def test_slow_subscriber_is_told_how_many_it_missed():
-    with Node(limits_value_bytes=8_000_000, limits_map_bytes=200_000_000) as node:
+    with Node(limits_value_bytes=8_000_000) as node:
         messages = node.topic("bulk").subscribe()
         # Two of these fit in the queue of a subscriber.
         for _ in range(4):

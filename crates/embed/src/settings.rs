@@ -108,9 +108,10 @@ impl Setting {
         "interval", node.interval: Duration,
             "The time between heartbeats, 10ms to 1h. Use the same value on every node.";
         "batch_period", node.batch_period: Option<Duration>,
-            "How often batches are sent when keys change frequently, 1ms to 1s. A longer period \
-             saves CPU time but delays changes. The default is 100ms, or a quarter of `interval` \
-             if that is shorter.";
+            "How often routine changes are sent, 1ms to 1s. Rewriting a node's own key, or a \
+             shared key with a TTL, within 10s is routine. A longer period saves CPU time but \
+             delays those changes. The default is 100ms, or a quarter of `interval` if that is \
+             shorter.";
         "fanout", node.fanout: usize,
             "How many random members a node forwards an infrequent change to, 1 to 16.";
         "grace", node.grace: Duration,

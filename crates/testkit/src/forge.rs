@@ -87,9 +87,9 @@ impl Forger<'_> {
         digests.iter().for_each(|digest| put_digest(&mut bytes, digest, self.generation));
         self.encode(&Message::Digest(DigestMessage {
             id: request_id,
-            limit: AnswerLimit { datagrams, size: 1_400, is_exempt: false },
-            wants_snapshot: false,
+            limit: AnswerLimit { datagrams, size: 1_400, ..AnswerLimit::default() },
             digests: &bytes,
+            ..DigestMessage::default()
         }))
     }
 
@@ -165,7 +165,7 @@ pub fn record(peer: PeerAddr, generation: u64, max_version: u64) -> Record {
 
 /// A delta from one version to the latest one of the owner.
 pub fn delta(generation: u64, from: u64, to: u64) -> Delta {
-    Delta { generation, from, to, gc_version: 0, owner_version: to }
+    Delta { generation, from, to, owner_version: to, ..Delta::default() }
 }
 
 /// Returns the entries of `owner` in a datagram, as (key, version, value).

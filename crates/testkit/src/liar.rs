@@ -10,10 +10,11 @@ use fastrand::Rng;
 use grapevine::internals::{
     AnswerLimit, Compare, Content, Delta, DeltaMessage, Departure, DeparturesMessage, Digest,
     DigestMessage, Draws, End, Entry, Fetch, Fragment, Handover, Header, Heartbeat, Instant,
-    Intruder, Message, NO_KEY, Opened, Outbox, Page, Part, Piece, Progress, Pull, Purpose, Query,
-    Receipt, Record, RecordsMessage, Report, Rumor, START_MS, Seal, SharedRecord, Software, Stamp,
-    Status, ValueId, WireContent, Zone, generation_hash, put_ack, put_delta, put_departure,
-    put_digest, put_entry, put_list, put_range, put_record, put_shared, put_shared_id, put_sum,
+    Intruder, MAX_GAP_MICROS, Message, NO_KEY, Opened, Outbox, Page, Part, Piece, Progress, Pull,
+    Purpose, Query, Receipt, Record, RecordsMessage, Report, Rumor, START_MS, Seal, SharedRecord,
+    Software, Stamp, Status, ValueId, WireContent, Zone, generation_hash, put_ack, put_delta,
+    put_departure, put_digest, put_entry, put_list, put_range, put_record, put_shared,
+    put_shared_id, put_sum,
 };
 use grapevine::{Config, Key, MemberState, PeerAddr, Value};
 
@@ -220,6 +221,7 @@ impl Liar {
                 id,
                 limit: self.limit(),
                 wants_snapshot: self.rng.bool(),
+                omits_transient: self.rng.bool(),
                 digests: &digests,
             }),
             1 => Message::Heartbeat(Heartbeat {
@@ -299,6 +301,8 @@ impl Liar {
             to: version,
             gc_version,
             owner_version: version.max(max_version),
+            omits_transient: self.rng.u8(..4) == 0,
+            is_rare: self.rng.bool(),
         };
         let mut deltas = Vec::new();
         put_delta(&mut deltas, None, about.peer, &delta, &entries, START_MS);
@@ -413,6 +417,7 @@ impl Liar {
             id: self.rng.u32(..),
             limit: self.limit(),
             wants_snapshot: self.rng.bool(),
+            omits_transient: self.rng.bool(),
             digests: &digests,
         };
         outbox.send(to, self.encode(to, &Message::Digest(message)));
@@ -433,6 +438,7 @@ impl Liar {
             datagrams: self.rng.u16(..),
             size: self.rng.u16(..),
             is_exempt: self.rng.bool(),
+            gap_micros: if self.rng.bool() { 0 } else { self.rng.u32(..=MAX_GAP_MICROS) },
         }
     }
 

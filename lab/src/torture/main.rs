@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use grapevine_testkit::torture::{
-    Coverage, FaultKind, Outcome, Plan, Realistic, Torture, shrink, torture,
+    Coverage, FaultKind, Links, Outcome, Plan, Realistic, Torture, shrink, torture,
 };
 use parking_lot::Mutex;
 use rayon::prelude::*;
@@ -49,6 +49,9 @@ struct Options {
     /// Whether clusters start with encryption keys (by default, some of them do)
     #[arg(long)]
     keys: Option<bool>,
+    /// Whether some members are always behind slow or long links (by default, in every third run)
+    #[arg(long)]
+    links: Option<bool>,
     /// Add a member that lies
     #[arg(long)]
     lies: bool,
@@ -184,6 +187,10 @@ impl Options {
         self.nodes.start() + seed as usize % self.nodes.clone().count()
     }
 
+    fn has_links(&self, seed: u64) -> bool {
+        self.links.unwrap_or(Links::are_default_for(seed))
+    }
+
     /// Returns the realistic run with this seed.
     fn realistic(&self, seed: u64) -> Realistic {
         let mut run = Realistic::random(seed, self.size(seed));
@@ -191,6 +198,9 @@ impl Options {
             run.episodes = numbers.iter().filter_map(|it| run.episodes.get(*it).copied()).collect();
         }
         run.has_keys = self.keys.unwrap_or(run.has_keys);
+        if self.has_links(seed) {
+            run.add_links();
+        }
         run.record = self.record.is_some();
         run
     }
@@ -209,6 +219,9 @@ impl Options {
         }
         let mut torture = Torture::new(plan);
         torture.deployment.has_keys = self.keys.unwrap_or(torture.deployment.has_keys);
+        if self.has_links(seed) {
+            torture.add_links();
+        }
         torture.record = self.record.is_some();
         torture
     }
@@ -227,6 +240,9 @@ impl Options {
         }
         if let Some(keys) = self.keys {
             command += &format!(" --keys {keys}");
+        }
+        if let Some(links) = self.links {
+            command += &format!(" --links {links}");
         }
         if self.lies {
             command += " --lies";

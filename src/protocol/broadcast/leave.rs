@@ -105,7 +105,7 @@ pub(super) fn awaits_last_changes(members: &Members, sender: &Sender, rumor: &Ru
     }
     let mut records = rumor.records(sender.generation).flatten();
     let Some(record) = records.find(|record| record.peer == sender.peer) else { return false };
-    !member.map().has_all_values() || member.progress().is_behind(&record.progress)
+    !member.map().has_all_values() || member.full_progress().is_behind(&record.progress)
 }
 
 #[cfg(test)]

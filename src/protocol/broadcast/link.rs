@@ -1,21 +1,26 @@
-//! The link to one neighbor: rumors in flight, acks and retransmission.
+//! The link to one peer: rumors in flight, acks and retransmission.
+//!
+//! A link is *eager* while it has room, and carries the changes themselves. It turns *lazy* when
+//! its path is congested or its peer is behind, and then only announces them, as in Plumtree. The
+//! peer fetches one copy of each, instead of getting one from every neighbor.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::PeerAddr;
+use crate::protocol::broadcast::ids::RumorIds;
 use crate::protocol::broadcast::queue::{Due, Item, Queue};
-use crate::protocol::context::Context;
-use crate::protocol::path::RoundTrip;
-use crate::protocol::state::Members;
-use crate::protocol::wire::{Message, Rumor, put_ack};
-use crate::stats::Stats;
+use crate::protocol::broadcast::shortcuts::PAUSE;
+use crate::protocol::context::{Context, Urgency};
+use crate::protocol::path::Flight;
+use crate::protocol::wire::{Message, Rumor, SAFE_DATAGRAM, put_ack};
 
-/// The maximum number of rumors in flight. Each consecutive timeout halves the window.
-const WINDOW: usize = 32;
-/// Acks go out immediately once this many are pending. This is also the window until the first ack,
-/// because the neighbor's address could be forged to point at a victim.
+/// The maximum size of the rumors in flight. It keeps four neighbors within a socket's buffer.
+const MAX_WINDOW: usize = 32 * SAFE_DATAGRAM;
+/// The maximum number of rumors whose acks are recognized.
+const MAX_SENT: usize = 128;
+/// Acks go out immediately once this many are pending.
 const ACKS: usize = 4;
 /// This many consecutive timeouts suggest a broken link rather than random loss.
 const BROKEN_AFTER: u32 = 3;
@@ -33,16 +38,37 @@ const ACK_DELAY: Duration = Duration::from_millis(125);
 /// The unit of [`Rumor::ack_tenths`].
 const TENTH: Duration = Duration::from_millis(100);
 
+/// Why this node has a link to a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// The peer gets every change.
+    Neighbor,
+    /// The peer gets only this node's own changes (see `direct`).
+    Direct,
+}
+
+/// Whether a node is falling behind, as it tells the peer at the other end of a link.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Lag {
+    pub(crate) is_behind: bool,
+    /// Whether it is behind on that peer's own map.
+    pub(crate) is_behind_receiver: bool,
+}
+
 /// A rumor that the neighbor hasn't acked yet.
 #[derive(Debug)]
 struct Sent {
     id: u16,
     at: Instant,
-    /// When the timeout starts. This is later than `at` if the rumor allowed a longer ack delay.
-    timed_from: Instant,
+    size: usize,
+    /// How long the neighbor may delay its ack.
+    ack_delay: Duration,
+    /// The rumors that were in flight, up to this one.
+    flight: Flight,
     /// Emptied when the items are queued again. The rest is kept, because a late ack still measures
     /// the round trip.
     items: Vec<Item>,
+    was_awaited: bool,
     /// Whether its ack, even a late one, is progress for a node that is leaving.
     is_part_of_handover: bool,
 }
@@ -63,19 +89,21 @@ struct Received {
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) peer: PeerAddr,
+    pub(super) role: Role,
     pub(super) queue: Queue,
+    /// Whether someone is waiting for one of the queued changes.
+    is_awaited: bool,
     leads_to_another_zone: bool,
     /// This node's batch period for maps. The neighbor's may be different.
     period: Duration,
-    round_trip: RoundTrip,
     sent: VecDeque<Sent>,
+    /// The size of the rumors in flight.
+    in_flight: usize,
     last_sent: Instant,
-    /// The number of timeouts since the last ack.
+    /// When a lazy link may announce changes again.
+    next_announcement: Instant,
+    /// The path's number of timeouts when the last rumor was acked or lost.
     timeouts: u32,
-    /// The time of the last ack or timeout. Losing a rumor sent before then doesn't count as
-    /// another timeout.
-    last_outcome: Instant,
-    window: usize,
     unacked: Vec<Received>,
     /// When the first ack for `unacked` is due.
     ack_at: Option<Instant>,
@@ -83,42 +111,53 @@ pub(super) struct Link {
     blocked_since: Option<Instant>,
     /// Whether those changes have included shared keys.
     is_blocked_by_shared: bool,
-    /// The time until which the neighbor counts as behind.
-    behind_until: Instant,
+    /// What the neighbor has last said about itself, and until when that counts.
+    lag: Lag,
+    lag_until: Instant,
 }
 
 impl Link {
-    pub(super) fn new(cx: &Context, peer: PeerAddr, period: Duration) -> Self {
+    pub(super) fn new(cx: &Context, peer: PeerAddr, role: Role, period: Duration) -> Self {
         Link {
             peer,
+            role,
             queue: Queue::default(),
+            is_awaited: false,
             leads_to_another_zone: cx.members.own_zone().is_some() && !cx.members.is_near(peer),
             period,
-            round_trip: cx.round_trip,
             sent: VecDeque::new(),
+            in_flight: 0,
             last_sent: cx.now,
+            next_announcement: Instant::ZERO,
             timeouts: 0,
-            last_outcome: cx.now,
-            window: ACKS,
             unacked: Vec::new(),
             ack_at: None,
             blocked_since: None,
             is_blocked_by_shared: false,
-            behind_until: cx.now,
+            lag: Lag::default(),
+            lag_until: cx.now,
         }
     }
 
     /// Queues a change. The only news that the neighbor needs about itself is that it is suspected.
-    pub(super) fn add(&mut self, members: &Members, item: Item) {
+    pub(super) fn add(&mut self, cx: &Context, item: Item, urgency: Urgency) {
         let is_needed = match item {
             Item::Record(peer) if peer == self.peer => {
-                members.get(peer).is_some_and(|member| member.is_suspected())
+                cx.members.get(peer).is_some_and(|member| member.is_suspected())
             }
             Item::Record(_) | Item::Shared(_) => true,
             Item::Map(owner, _) => owner != self.peer,
         };
-        if is_needed {
-            self.queue.add(item);
+        // The mesh delivers the change anyway, so it isn't worth a place in a queue.
+        let is_paused =
+            self.role == Role::Direct && cx.estimate(self.peer).is_congested(cx.now - PAUSE);
+        if !is_needed || is_paused {
+            return;
+        }
+        self.queue.add(item.clone(), &cx.config.limits);
+        self.is_awaited |= urgency != Urgency::Routine;
+        if let (Item::Map(owner, _), Urgency::Rare) = (item, urgency) {
+            self.queue.mark_rare(owner);
         }
     }
 
@@ -130,6 +169,10 @@ impl Link {
     /// Whether the last rumor got no ack.
     pub(super) fn is_silent(&self) -> bool {
         self.timeouts > 0
+    }
+
+    pub(super) fn is_direct_to_zone(&self) -> bool {
+        self.role == Role::Direct && self.leads_to_another_zone
     }
 
     /// Whether this is one of the few links between two zones, and it has stopped working.
@@ -144,39 +187,94 @@ impl Link {
         let patience = shortest.max(self.period * 2);
         let is_blocked = self.blocked_since.is_some_and(|since| now - since >= patience);
         let is_queue_stuck = is_blocked && self.queue.has_maps() && !self.is_silent();
-        let is_neighbor_behind = now < self.behind_until;
-        is_queue_stuck || is_neighbor_behind
+        is_queue_stuck || self.lag(now).is_behind
+    }
+
+    /// Whether the last batch went out whole, and the neighbor isn't behind.
+    pub(super) fn keeps_up(&self, now: Instant) -> bool {
+        self.blocked_since.is_none() && !self.lag(now).is_behind
+    }
+
+    /// What the neighbor says about itself.
+    pub(super) fn lag(&self, now: Instant) -> Lag {
+        if now < self.lag_until { self.lag } else { Lag::default() }
+    }
+
+    /// Whether someone is waiting for one of the queued changes to maps.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.is_awaited && self.queue.has_maps()
     }
 
     /// Whether the window has room for another rumor.
-    pub(super) fn is_open(&self) -> bool {
-        self.in_flight().count() < self.window
+    pub(super) fn is_open(&self, cx: &Context) -> bool {
+        let has_id = self.sent.len() < MAX_SENT || !self.sent[0].is_in_flight();
+        let is_uplink_full = self.is_direct_to_zone() && !cx.uplink.has_room(cx.now);
+        has_id
+            && !is_uplink_full
+            && self.in_flight < cx.estimate(self.peer).outgoing.size().min(MAX_WINDOW)
     }
 
-    fn in_flight(&self) -> impl Iterator<Item = &Sent> {
-        self.sent.iter().filter(|sent| sent.is_in_flight())
+    /// The earliest time for changes to maps. A fetch takes a round trip, so a lazy link gains
+    /// nothing by announcing them more often than that.
+    pub(super) fn next_maps(&self) -> Instant {
+        if self.queue.fills_a_rumor() { Instant::ZERO } else { self.next_announcement }
     }
 
     /// Sends the next rumor, and returns its size.
-    pub(super) fn send(&mut self, cx: &mut Context, id: u16, due: Due, is_behind: bool) -> usize {
-        let ack_tenths = self.ack_tenths();
-        let batch = self.queue.take(cx, due);
-        let size = self.send_with_acks(cx, Rumor { id, is_behind, ack_tenths, ..batch.rumor() });
-        if self.sent.len() == WINDOW {
-            // The window is open, so the oldest one has timed out.
+    pub(super) fn send(
+        &mut self,
+        cx: &mut Context,
+        ids: &mut RumorIds,
+        due: Due,
+        lag: Lag,
+    ) -> usize {
+        let now = cx.now;
+        let estimate = cx.estimate(self.peer);
+        let is_lazy = estimate.is_congested(now) || self.lag(now).is_behind;
+        if is_lazy {
+            self.next_announcement = now + estimate.round_trip() * 2;
+        }
+        let ack_tenths = self.ack_tenths(estimate.outgoing.size());
+        let batch = self.queue.take(cx, due, is_lazy);
+        if self.is_direct_to_zone() {
+            // A bulk write is left to the mesh, which sends far fewer copies.
+            self.queue = Queue::default();
+        }
+        let was_awaited = self.is_awaited;
+        self.is_awaited &= self.queue.has_maps();
+        // A direct link needs acks only to notice congestion, which occasional rumors can't cause.
+        if self.role == Role::Direct && now - self.last_sent >= BACKLOG_AFTER {
+            return self.send_with_acks(cx, batch.rumor(), lag);
+        }
+        let id = ids.next();
+        let size = self.send_with_acks(cx, Rumor { id, ack_tenths, ..batch.rumor() }, lag);
+        if self.sent.len() == MAX_SENT {
             self.sent.pop_front();
         }
-        let timed_from = cx.now + (ack_delay(ack_tenths) - ACK_DELAY);
-        let items = batch.items;
-        let is_part_of_handover = items.iter().any(|item| is_handed_over(cx, item));
-        self.sent.push_back(Sent { id, at: cx.now, timed_from, items, is_part_of_handover });
+        self.in_flight += size;
+        let oldest = self.sent.iter().find(|sent| sent.is_in_flight());
+        let span = oldest.map_or(Duration::ZERO, |oldest| now - oldest.at);
+        self.sent.push_back(Sent {
+            id,
+            at: now,
+            size,
+            ack_delay: ack_delay(ack_tenths),
+            flight: Flight { bytes: self.in_flight, span },
+            is_part_of_handover: batch.items.iter().any(|item| is_handed_over(cx, item)),
+            items: batch.items,
+            was_awaited,
+        });
         size
     }
 
     /// How long the neighbor may delay its ack of the next rumor. With a long batch period, the ack
-    /// can ride on the neighbor's next batch, unless that would hold up records or loss recovery.
-    fn ack_tenths(&self) -> u8 {
-        let is_urgent = self.queue.has_records() || self.window < WINDOW;
+    /// can ride on the neighbor's next batch, unless that would hold up records, loss recovery or
+    /// the next rumor.
+    fn ack_tenths(&self, window: usize) -> u8 {
+        let is_urgent = self.queue.has_records()
+            || self.is_awaited
+            || self.is_silent()
+            || self.in_flight + SAFE_DATAGRAM >= window;
         // The pacer stretches a period by up to a quarter.
         let longest_gap = self.period * 5 / 4;
         if is_urgent || longest_gap <= ACK_DELAY {
@@ -198,22 +296,26 @@ impl Link {
     }
 
     /// Sends the acks that can't wait for the next rumor any longer.
-    pub(super) fn send_acks(&mut self, cx: &mut Context, is_behind: bool) {
+    pub(super) fn send_acks(&mut self, cx: &mut Context, lag: Lag) {
         let is_due = self.unacked.len() >= ACKS || self.ack_at.is_some_and(|due| due <= cx.now);
-        let needs_reminder = is_behind && cx.now - self.last_sent >= BACKLOG_AFTER / 2;
+        let needs_reminder = lag.is_behind
+            && self.role == Role::Neighbor
+            && cx.now - self.last_sent >= BACKLOG_AFTER / 2;
         if is_due || needs_reminder {
-            self.send_with_acks(cx, Rumor { is_behind, ..Rumor::default() });
+            self.send_with_acks(cx, Rumor::default(), lag);
         }
     }
 
-    fn send_with_acks(&mut self, cx: &mut Context, rumor: Rumor<'_>) -> usize {
+    fn send_with_acks(&mut self, cx: &mut Context, rumor: Rumor<'_>, lag: Lag) -> usize {
         let mut acks = Vec::new();
         for received in self.unacked.drain(..) {
             put_ack(&mut acks, received.id, cx.now - received.at);
         }
         self.ack_at = None;
         self.last_sent = cx.now;
-        cx.send(&cx.path_to(self.peer), &Message::Rumor(Rumor { acks: &acks, ..rumor }))
+        let Lag { is_behind, is_behind_receiver } = lag;
+        let rumor = Rumor { is_behind, is_behind_receiver, acks: &acks, ..rumor };
+        cx.send(&cx.path_to(self.peer), &Message::Rumor(rumor))
     }
 
     /// Processes the acks in a rumor from the neighbor, and schedules the ack for the rumor itself.
@@ -224,65 +326,73 @@ impl Link {
             let due = now + ack_delay(rumor.ack_tenths);
             self.ack_at = Some(self.ack_at.map_or(due, |earlier| earlier.min(due)));
         }
-        self.behind_until = if rumor.is_behind { now + BACKLOG_AFTER } else { now };
+        let Rumor { is_behind, is_behind_receiver, .. } = *rumor;
+        self.lag = Lag { is_behind, is_behind_receiver };
+        if is_behind {
+            // A neighbor only repeats this when something wakes it, such as an answer.
+            self.lag_until = now + BACKLOG_AFTER + cx.estimate(self.peer).base();
+        }
         for (id, delay) in rumor.acks().flatten() {
-            if let Some(headway) = &mut cx.headway
-                && self.sent.iter().any(|sent| sent.id == id && sent.is_part_of_handover)
-            {
-                headway.step(now);
-            }
-            if let Some(round_trip) = self.handle_ack(now, id, delay) {
-                cx.note_round_trip(self.peer, round_trip);
-            }
+            self.handle_ack(cx, id, delay);
         }
     }
 
-    /// Processes an ack that the neighbor held back for `delay`. Returns the round trip, or `None`
-    /// if the ID is unknown.
-    fn handle_ack(&mut self, now: Instant, id: u16, delay: Duration) -> Option<Duration> {
-        let index = self.sent.iter().position(|sent| sent.id == id)?;
-        let sent = self.sent.remove(index)?;
-        let round_trip = (now - sent.at).saturating_sub(delay);
-        self.round_trip.sample(now, round_trip);
+    /// Processes an ack that the neighbor held back for `delay`.
+    fn handle_ack(&mut self, cx: &mut Context, id: u16, delay: Duration) {
+        let now = cx.now;
+        let index = self.sent.iter().position(|sent| sent.id == id);
+        let Some(sent) = index.and_then(|index| self.sent.remove(index)) else { return };
+        if sent.is_part_of_handover
+            && let Some(headway) = &mut cx.headway
+        {
+            headway.step(now);
+        }
+        let delays = cx.measure(self.peer, (now - sent.at).saturating_sub(delay));
+        let estimate = cx.estimate_mut(self.peer);
+        estimate.outgoing.adapt(sent.flight, delays);
+        estimate.outgoing.limit_to(MAX_WINDOW);
+        if sent.is_in_flight() {
+            self.in_flight -= sent.size;
+            estimate.answered_in_time(now);
+            estimate.count_losses(0, 1);
+        }
         self.timeouts = 0;
-        self.window = WINDOW;
-        self.last_outcome = now;
-        Some(round_trip)
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let oldest = self.in_flight().map(|sent| sent.timed_from).min();
-        let timeout_at = oldest.map(|from| from + self.timeout());
+    pub(super) fn next_deadline(&self, cx: &Context) -> Option<Instant> {
+        let in_flight = self.sent.iter().filter(|sent| sent.is_in_flight());
+        let first = in_flight.min_by_key(|sent| sent.at + sent.ack_delay);
+        let timeout_at =
+            first.map(|sent| sent.at + cx.estimate(self.peer).timeout(sent.ack_delay, 0));
         [timeout_at, self.ack_at].into_iter().flatten().min()
     }
 
     /// Queues changes again if their acks are overdue.
-    pub(super) fn handle_deadline(&mut self, now: Instant, stats: &mut Stats) {
-        let timeout = self.timeout();
+    pub(super) fn handle_deadline(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        if self.next_deadline(cx).is_none_or(|due| now < due) {
+            return;
+        }
+        let before = cx.estimate(self.peer);
         for sent in &mut self.sent {
-            let is_lost = sent.is_in_flight() && sent.timed_from + timeout <= now;
+            let is_lost = sent.is_in_flight() && sent.at + before.timeout(sent.ack_delay, 0) <= now;
             if !is_lost {
                 continue;
             }
-            stats.retries += 1;
+            cx.stats.retries += 1;
+            self.in_flight -= sent.size;
+            self.is_awaited |= sent.was_awaited;
             for item in std::mem::take(&mut sent.items) {
-                self.queue.add(item);
+                self.queue.add(item, &cx.config.limits);
             }
-            if sent.at >= self.last_outcome {
-                self.timeouts = (self.timeouts + 1).min(MAX_TIMEOUTS + 1);
-                self.window = self.window.div_ceil(2);
-                self.last_outcome = now;
-            }
+            let estimate = cx.estimate_mut(self.peer);
+            estimate.timed_out(now, sent.at);
+            estimate.count_losses(1, 1);
+            self.timeouts = estimate.timeouts();
             if self.timeouts > MAX_TIMEOUTS {
                 self.queue = Queue::default();
             }
         }
-    }
-
-    /// A single timeout is usually a random loss, so the backoff begins with the second.
-    fn timeout(&self) -> Duration {
-        let doublings = self.timeouts.saturating_sub(1).min(3);
-        (self.round_trip.timeout() + ACK_DELAY) * 2_u32.pow(doublings)
     }
 }
 
@@ -304,26 +414,31 @@ fn ack_delay(ack_tenths: u8) -> Duration {
 mod tests {
     use super::*;
 
-    /// Queues 500 records, and sends as many as the window allows. Returns the number of rumors.
-    fn fill(cx: &mut Context, link: &mut Link) -> usize {
-        let send = |id: &u16| {
+    /// Queues 500 records, and sends as many as the window allows. Returns the IDs of the rumors.
+    fn fill(cx: &mut Context, link: &mut Link, ids: &mut RumorIds) -> Vec<u16> {
+        let mut sent = Vec::new();
+        while link.is_open(cx) {
             for peer in cx.members.alive() {
-                link.add(&cx.members, Item::Record(*peer));
+                link.add(cx, Item::Record(*peer), Urgency::Routine);
             }
-            link.is_open() && link.send(cx, *id, Due::ALL, false) > 0
-        };
-        (1..100).take_while(send).count()
+            link.send(cx, ids, Due::ALL, Lag::default());
+            sent.extend(link.sent.back().map(|sent| sent.id));
+        }
+        sent
+    }
+
+    fn link(cx: &Context, period_ms: u64) -> Link {
+        Link::new(cx, cx.members.alive()[0], Role::Neighbor, Duration::from_millis(period_ms))
     }
 
     #[test]
     fn lost_record_is_repeated_promptly_despite_a_long_batch_period() {
         let cx = &mut Context::with_peers(2);
-        let link = &mut Link::new(cx, cx.members.alive()[0], Duration::from_secs(1));
-        link.window = WINDOW;
+        let link = &mut link(cx, 1_000);
         let mut time_until_retry = |item| {
-            link.add(&cx.members, item);
-            link.send(cx, 0, Due::ALL, false);
-            link.next_deadline().unwrap() - cx.now
+            link.add(cx, item, Urgency::Routine);
+            link.send(cx, &mut RumorIds::after(0), Due::ALL, Lag::default());
+            link.next_deadline(cx).unwrap() - cx.now
         };
         let owner = PeerAddr::LOWEST;
         assert_eq!(time_until_retry(Item::Map(owner, 0)).as_millis(), 1_500);
@@ -331,18 +446,25 @@ mod tests {
     }
 
     #[test]
-    fn window_opens_with_an_ack_and_closes_with_timeouts() {
+    fn window_opens_with_acks_and_closes_with_timeouts() {
         let cx = &mut Context::with_peers(500);
-        let link = &mut Link::new(cx, cx.members.alive()[0], Duration::from_millis(100));
-        assert_eq!(fill(cx, link), 4);
-        link.handle_rumor(cx, &Rumor { acks: &[1, 0, 2, 0, 3, 0, 4, 0], ..Rumor::default() });
-        let rumors = [(); 6].map(|()| {
-            let rumors = fill(cx, link);
-            cx.now = link.next_deadline().unwrap();
-            link.handle_deadline(cx.now, &mut cx.stats);
-            rumors
+        let link = &mut link(cx, 100);
+        let ids = &mut RumorIds::after(0);
+        let acked = [(); 2].map(|()| {
+            let sent = fill(cx, link, ids);
+            for id in &sent {
+                link.handle_ack(cx, *id, Duration::ZERO);
+            }
+            sent.len()
         });
-        assert_eq!(rumors, [32, 16, 8, 4, 2, 1]);
-        assert_eq!((link.items().count(), link.next_deadline()), (0, None), "it has given up");
+        assert_eq!(acked, [5, 20]);
+        let lost = [(); 6].map(|()| {
+            let sent = fill(cx, link, ids);
+            cx.now = link.next_deadline(cx).unwrap();
+            link.handle_deadline(cx);
+            sent.len()
+        });
+        assert_eq!(lost, [37, 37, 19, 10, 5, 3]);
+        assert_eq!((link.items().count(), link.next_deadline(cx)), (0, None), "it has given up");
     }
 }

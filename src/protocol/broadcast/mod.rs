@@ -6,9 +6,11 @@
 //! changes are rare, they also go to a few random members to speed things up. Anti-entropy repairs
 //! whatever is lost.
 //!
-//! With zones, most neighbors are in the same zone, and only a few links of the mesh connect the
-//! zones. An owner therefore also sends its changes straight to one member of each other zone.
+//! Routine changes wait for the next batch. Changes that someone is waiting for leave early, on
+//! every link that has room. An owner also sends its changes directly to the members that the mesh
+//! would reach only by a detour (see `direct`).
 
+mod direct;
 mod ids;
 mod leave;
 mod link;
@@ -25,38 +27,52 @@ use crate::config::Config;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::clock::Limiter;
-use crate::protocol::context::Context;
+use crate::protocol::context::{Context, Urgency};
 use crate::protocol::output::Output;
 use crate::protocol::path::Sender;
 use crate::protocol::ring::Ring;
 use crate::protocol::state::Members;
-use crate::protocol::wire::{Deltas, Message, Rumor, put_ack};
+use crate::protocol::wire::{Deltas, Message, Ping, Rumor, put_ack};
 use crate::value::Key;
 
+use direct::Direct;
 use ids::RumorIds;
 use leave::{Leave, awaits_last_changes};
-use link::Link;
+pub(super) use link::Lag;
+use link::{Link, Role};
 use pacer::Pacer;
-use queue::Due;
 pub(super) use queue::Item;
-use shortcuts::Shortcuts;
+use queue::{Due, Queue};
+use shortcuts::ZoneBudget;
 
 /// The default time between batches in a busy cluster, unless the interval is short.
 const MAX_PERIOD: Duration = Duration::from_millis(100);
+/// How many early batches may be sent per batch period, and in a burst.
+const EARLY_PER_PERIOD: u32 = 25;
+/// Changes to members' keys stop counting as rare if the cluster makes more than one every this
+/// many batch periods, after a burst of [`RARE_BURST`].
+const RARE_PERIODS: u32 = 3;
+const RARE_BURST: u32 = 10;
 
 /// Passes changes on to other members.
 #[derive(Debug)]
 pub(super) struct Broadcast {
     rings: [Ring; 2],
     links: Vec<Link>,
-    shortcuts: Shortcuts,
+    direct: Direct,
+    zone_budget: ZoneBudget,
+    /// The changes for random members.
+    shortcuts: Queue,
     /// The default batch period, which paces records and leave announcements.
     period: Duration,
     /// Records are paced separately, so that frequent writes don't delay them.
     records: Pacer,
     maps: Pacer,
+    early_batches: Limiter,
+    rare_changes: Limiter,
     /// When the send budget will allow another rumor.
     budget_at: Instant,
+    budget_period: Duration,
     ids: RumorIds,
     /// Whether this node is leaving or about to, and might stop before the next batch.
     is_in_a_hurry: bool,
@@ -70,11 +86,16 @@ impl Broadcast {
         Broadcast {
             rings: Ring::MESH.map(|number| Ring::new(number, members.me(), 1, &[], members)),
             links: Vec::new(),
-            shortcuts: Shortcuts::new(members),
+            direct: Direct::new(members),
+            zone_budget: ZoneBudget::default(),
+            shortcuts: Queue::default(),
             period,
             records: Pacer::new(period),
             maps: Pacer::new(config.batch_period.unwrap_or(period)),
+            early_batches: Limiter::default(),
+            rare_changes: Limiter::default(),
             budget_at: Instant::ZERO,
+            budget_period: config.budget_period(),
             ids: RumorIds::after(rng.u16(..)),
             is_in_a_hurry: false,
             leave: None,
@@ -85,8 +106,7 @@ impl Broadcast {
     /// Handles a change in a peer's state. A new neighbor inherits the changes that the old one
     /// didn't ack.
     pub(super) fn state_changed(&mut self, cx: &Context, peer: PeerAddr) {
-        self.shortcuts.state_changed(&cx.members, peer);
-        let mut has_changed = false;
+        let mut has_changed = self.direct.state_changed(cx, peer);
         for ring in &mut self.rings {
             has_changed |= ring.update(peer, &cx.members);
         }
@@ -95,22 +115,64 @@ impl Broadcast {
         }
     }
 
-    /// Makes the links match the neighbors on the rings.
-    fn update_links(&mut self, cx: &Context) {
-        let mut neighbors = Vec::new();
-        for ring in &self.rings {
-            neighbors.extend(ring.successors());
-            neighbors.extend(ring.predecessors());
+    /// Looks for members on the local network, if the neighbors are slow.
+    pub(super) fn handle_interval(&mut self, cx: &mut Context) {
+        let neighbors: Vec<PeerAddr> = self.neighbors().map(|link| link.peer).collect();
+        if let Direct::Local(search) = &mut self.direct {
+            search.handle_interval(cx, &neighbors);
+            self.update_links(cx);
         }
-        let is_old = |link: &mut Link| !neighbors.contains(&link.peer);
-        let old_links: Vec<Link> = self.links.extract_if(.., is_old).collect();
-        for peer in neighbors {
+    }
+
+    /// Pings the nearest peers, if it is time to find out what has left this node's uplink.
+    pub(super) fn check_uplink(&self, cx: &mut Context) {
+        if !cx.uplink.is_ping_due(cx.now) {
+            return;
+        }
+        let witnesses = cx.uplink.witnesses(self.nearest_peers(cx));
+        let id = cx.rng.u32(..);
+        cx.uplink.pinged(cx.now, id, &cx.estimate(witnesses[0]));
+        for peer in witnesses {
+            cx.send_ping(peer, id);
+        }
+    }
+
+    pub(super) fn handle_ping(&mut self, cx: &mut Context, sender: &Sender, ping: Ping) {
+        if !ping.is_answer {
+            return;
+        }
+        let now = cx.now;
+        if let Some(round_trip) = cx.uplink.handle_answer(now, ping.id, &cx.estimate(sender.peer)) {
+            cx.estimate_mut(sender.peer).sample(now, round_trip);
+        } else if let Direct::Local(search) = &mut self.direct
+            && search.handle_answer(cx, sender.peer, ping.id)
+        {
+            self.update_links(cx);
+        }
+    }
+
+    /// Makes the links match the neighbors on the rings, and the peers that get direct changes.
+    fn update_links(&mut self, cx: &Context) {
+        let mut wanted = Vec::new();
+        for ring in &self.rings {
+            let neighbors = ring.successors().chain(ring.predecessors());
+            wanted.extend(neighbors.map(|peer| (peer, Role::Neighbor)));
+        }
+        wanted.extend(self.direct.peers(&cx.members).into_iter().map(|peer| (peer, Role::Direct)));
+        let is_old = |link: &mut Link| {
+            wanted.iter().find(|(peer, _)| *peer == link.peer) != Some(&(link.peer, link.role))
+        };
+        let mut old_links: Vec<Link> = self.links.extract_if(.., is_old).collect();
+        old_links.retain(|link| link.role == Role::Neighbor);
+        for (peer, role) in wanted {
             if self.link(peer).is_some() {
                 continue;
             }
-            let mut link = Link::new(cx, peer, self.maps.period());
-            for item in old_links.iter().flat_map(Link::items) {
-                link.add(&cx.members, item);
+            let mut link = Link::new(cx, peer, role, self.maps.period());
+            if role == Role::Neighbor {
+                for item in old_links.iter().flat_map(Link::items) {
+                    link.add(cx, item, Urgency::Routine);
+                }
             }
             self.links.push(link);
         }
@@ -120,46 +182,81 @@ impl Broadcast {
         self.links.iter_mut().find(|link| link.peer == peer)
     }
 
-    /// Queues a change for all neighbors.
-    pub(super) fn add(&mut self, now: Instant, members: &Members, item: Item) {
-        if self.links.is_empty() {
-            // Any member that joins later will catch up through a comparison.
-            return;
+    fn neighbors(&self) -> impl Iterator<Item = &Link> + Clone {
+        self.links.iter().filter(|link| link.role == Role::Neighbor)
+    }
+
+    /// Queues a changed record for all neighbors.
+    pub(super) fn add_record(&mut self, cx: &Context, peer: PeerAddr) {
+        self.add(cx, Item::Record(peer), Urgency::Routine, None);
+    }
+
+    /// Queues the entries of a map after version `from` for all neighbors.
+    pub(super) fn add_map(
+        &mut self,
+        cx: &Context,
+        owner: PeerAddr,
+        from: u64,
+        mut urgency: Urgency,
+    ) {
+        if urgency == Urgency::Rare {
+            // Every member sees every rare change, so together they keep to the limit.
+            let is_allowed =
+                self.rare_changes.allows(cx.now, self.maps.period() * RARE_PERIODS, RARE_BURST);
+            if !is_allowed && owner == cx.me() {
+                urgency = Urgency::Routine;
+            }
         }
-        for link in &mut self.links {
-            link.add(members, item.clone());
-        }
-        let is_rare = match item {
-            Item::Record(_) => self.records.count_change(now),
-            Item::Map(..) | Item::Shared(_) => self.maps.count_change(now),
-        };
-        if is_rare || self.is_cut_off() {
-            self.shortcuts.add_random(item.clone());
-        }
-        if matches!(item, Item::Map(owner, _) if owner == members.me()) {
-            self.shortcuts.add_own(now, item);
-        }
+        self.add(cx, Item::Map(owner, from), urgency, Some(owner));
     }
 
     /// Queues a shared key for all neighbors but `source`, which is this node for its own writes.
     pub(super) fn add_shared(
         &mut self,
-        now: Instant,
-        members: &Members,
+        cx: &Context,
         key: Key,
         source: PeerAddr,
+        urgency: Urgency,
     ) {
-        self.add(now, members, Item::Shared(key.clone()));
+        self.add(cx, Item::Shared(key.clone()), urgency, Some(source));
         if let Some(link) = self.link(source) {
             link.queue.skip_shared(&key);
-        } else if source == members.me() {
-            self.shortcuts.add_own(now, Item::Shared(key));
         }
     }
 
-    /// A neighbor that is answering.
-    pub(super) fn neighbor(&self) -> Option<PeerAddr> {
-        self.links.iter().find(|link| !link.is_silent()).map(|link| link.peer)
+    fn add(&mut self, cx: &Context, item: Item, urgency: Urgency, origin: Option<PeerAddr>) {
+        if self.links.is_empty() {
+            // Any member that joins later will catch up through a comparison.
+            return;
+        }
+        let is_own = origin == Some(cx.me());
+        if is_own {
+            self.direct.note_own_change();
+        }
+        let goes_direct = is_own && !self.zone_budget.is_paused(cx.now);
+        for link in &mut self.links {
+            if link.role == Role::Neighbor || goes_direct {
+                link.add(cx, item.clone(), urgency);
+            }
+        }
+        let is_quiet = match item {
+            Item::Record(_) => self.records.count_change(cx.now),
+            Item::Map(..) | Item::Shared(_) => self.maps.count_change(cx.now),
+        };
+        if is_quiet || self.is_cut_off() {
+            self.shortcuts.add(item.clone(), &cx.config.limits);
+            if let (Item::Map(owner, _), Urgency::Rare) = (item, urgency) {
+                self.shortcuts.mark_rare(owner);
+            }
+        }
+    }
+
+    /// The linked peers that are answering, the quickest to reach first.
+    pub(super) fn nearest_peers(&self, cx: &Context) -> Vec<PeerAddr> {
+        let answering = self.links.iter().filter(|link| !link.is_silent());
+        let mut peers: Vec<PeerAddr> = answering.map(|link| link.peer).collect();
+        peers.sort_by_cached_key(|peer| cx.estimate(*peer).round_trip());
+        peers
     }
 
     /// Whether maps change so often that fingerprints rarely match.
@@ -169,24 +266,26 @@ impl Broadcast {
 
     /// Whether the mesh may fail to carry changes to or from this node, or its zone.
     pub(super) fn is_cut_off(&self) -> bool {
-        self.most_links(Link::is_silent) || self.has_broken_bridge()
+        let silent = self.neighbors().filter(|link| link.is_silent()).count();
+        silent > self.neighbors().count() / 2 || self.has_broken_bridge()
     }
 
     /// Whether a neighbor in another zone has stopped answering.
     pub(super) fn has_broken_bridge(&self) -> bool {
-        self.links.iter().any(Link::is_broken_bridge)
+        self.neighbors().any(Link::is_broken_bridge)
     }
 
     /// Whether a rumor about a peer may be lost or late.
     pub(super) fn may_miss(&self, now: Instant, peer: PeerAddr) -> bool {
         self.records.is_busy(now)
-            || self.links.iter().any(|link| link.peer != peer && link.is_silent())
+            || self.neighbors().any(|link| link.peer != peer && link.is_silent())
     }
 
-    /// How long a writer should wait, if most neighbors are behind. A single slow neighbor among
-    /// several doesn't hold writers up.
+    /// How long a writer should wait, if no link keeps up. Slow members don't hold writers up as
+    /// long as there is a fast one.
     pub(super) fn retry_after(&self, now: Instant) -> Option<Duration> {
-        self.most_links(|link| link.has_backlog(now)).then_some(self.maps.period())
+        let has_backlog = self.neighbors().any(|link| link.has_backlog(now));
+        (has_backlog && self.all_links(|link| !link.keeps_up(now))).then_some(self.maps.period())
     }
 
     /// The number of maps with changes that are waiting to be sent.
@@ -194,9 +293,12 @@ impl Broadcast {
         self.links.iter().map(|link| link.queue.maps()).max().unwrap_or(0)
     }
 
-    fn most_links(&self, holds: impl Fn(&Link) -> bool) -> bool {
-        let count = self.links.iter().filter(|link| holds(link)).count();
-        count > self.links.len() / 2
+    /// Whether something holds for all links that are answering, and there are some. Direct links
+    /// to other zones don't count, because they may pause.
+    fn all_links(&self, holds: impl Fn(&Link) -> bool) -> bool {
+        let counts = |link: &&Link| !link.is_silent() && !link.is_direct_to_zone();
+        let mut links = self.links.iter().filter(counts).peekable();
+        links.peek().is_some() && links.all(holds)
     }
 
     /// Acks a rumor that was applied, and makes sure that its changes aren't sent back.
@@ -231,74 +333,123 @@ impl Broadcast {
         }
     }
 
-    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let open_links = || self.links.iter().filter(|link| link.is_open());
-        let has_records = open_links().any(|link| link.queue.has_records());
-        let has_maps = open_links().any(|link| link.queue.has_maps());
+    pub(super) fn next_deadline(&self, cx: &Context) -> Option<Instant> {
         // In a busy cluster, another change is bound to come before the next batch. Planning for it
         // saves waking the thread twice.
-        let expects_maps = self.maps.is_busy(now) && now < self.maps.next();
-
-        let records = has_records.then_some(self.records.next());
-        let maps = (has_maps || expects_maps).then_some(self.maps.next().max(self.budget_at));
+        let expects_maps = self.maps.is_busy(cx.now) && cx.now < self.maps.next();
+        let batch = expects_maps.then_some(self.maps.next().max(self.budget_at));
         let leave = self.leave.as_ref().map(Leave::next_deadline);
-        let links = self.links.iter().filter_map(Link::next_deadline).min();
-        [records, maps, leave, links].into_iter().flatten().min()
+        let mut next = batch.unwrap_or(Instant::MAX).min(leave.unwrap_or(Instant::MAX));
+        for link in &self.links {
+            next = next.min(link.next_deadline(cx).unwrap_or(Instant::MAX));
+            if link.queue.has_any(Due::ALL) && link.is_open(cx) {
+                next = next.min(self.next_records(link)).min(self.next_maps(link));
+            }
+        }
+        Some(next)
     }
 
-    /// Sends everything that is due. `is_behind` tells whether changes are being made faster than
-    /// this node can fetch them.
-    pub(super) fn flush(&mut self, cx: &mut Context, is_behind: bool) {
+    /// When a link's records are due.
+    fn next_records(&self, link: &Link) -> Instant {
+        if !link.queue.has_records() {
+            return Instant::MAX;
+        }
+        if self.is_in_a_hurry { Instant::ZERO } else { self.records.next() }
+    }
+
+    /// When a link's changes to maps and shared keys are due.
+    fn next_maps(&self, link: &Link) -> Instant {
+        if !link.queue.has_maps() {
+            return Instant::MAX;
+        }
+        if self.is_in_a_hurry {
+            return self.budget_at;
+        }
+        let early = if link.is_awaited() { self.next_early_batch() } else { Instant::MAX };
+        self.maps.next().min(early).max(self.budget_at).max(link.next_maps())
+    }
+
+    /// Early batches are small, and waste bytes on headers, so they need a budget that is half
+    /// full.
+    fn next_early_batch(&self) -> Instant {
+        let gap = self.maps.period() / EARLY_PER_PERIOD;
+        self.early_batches.next(gap, EARLY_PER_PERIOD).max(self.budget_at + self.budget_period / 2)
+    }
+
+    /// Sends everything that is due. `lag` tells how this node is keeping up with each peer.
+    pub(super) fn flush(&mut self, cx: &mut Context, lag: &dyn Fn(PeerAddr) -> Lag) {
         let now = cx.now;
         for link in &mut self.links {
-            link.handle_deadline(now, &mut cx.stats);
+            link.handle_deadline(cx);
         }
-        let due = self.due(now);
-        self.send_batches(cx, due, is_behind);
-        if due.maps {
+        let is_batch_due = self.is_in_a_hurry || now >= self.maps.next();
+        self.send_batches(cx, lag);
+        if is_batch_due {
             self.note_backlogs(now);
         }
         for link in &mut self.links {
-            link.send_acks(cx, is_behind);
+            link.send_acks(cx, lag(link.peer));
         }
         if let Some(leave) = &mut self.leave {
             leave.announce(cx, now + self.period, &mut self.ids);
         }
-        if is_behind || self.retry_after(now).is_some() {
+        cx.is_ahead_of_neighbors = self.all_links(|link| link.lag(now).is_behind_receiver);
+        if lag(cx.me()).is_behind || self.retry_after(now).is_some() {
             self.warn_of_overload(now, &mut cx.out);
         }
     }
 
-    /// The kinds of changes that the pacers allow now.
-    fn due(&self, now: Instant) -> Due {
-        if self.is_in_a_hurry {
-            return Due::ALL;
+    /// Sends every change that is due, first over the links and then to random members. Map changes
+    /// also have to stay within the send budget.
+    fn send_batches(&mut self, cx: &mut Context, lag: &dyn Fn(PeerAddr) -> Lag) {
+        let now = cx.now;
+        // Sending moves the pacers on, so this is decided first.
+        let are_records_due = self.is_in_a_hurry || now >= self.records.next();
+        let is_batch_due = self.is_in_a_hurry || now >= self.maps.next();
+        let may_send_early = now >= self.next_early_batch();
+        let mut has_sent_early = false;
+        loop {
+            let has_budget = now >= self.budget_at;
+            let due_on = |link: &Link| {
+                let is_wanted = is_batch_due || (may_send_early && link.is_awaited());
+                let is_allowed = has_budget && (self.is_in_a_hurry || now >= link.next_maps());
+                Due { records: are_records_due, maps: is_wanted && is_allowed }
+            };
+            let is_ready = |link: &Link| link.queue.has_any(due_on(link)) && link.is_open(cx);
+            let Some(index) = self.links.iter().position(is_ready) else { break };
+            let link = &self.links[index];
+            let due = due_on(link);
+            has_sent_early |= due.maps && !is_batch_due;
+            if link.is_direct_to_zone() {
+                self.zone_budget.charge(cx, &link.queue);
+            }
+            self.advance_pacers(now, link.queue.contents(due), &mut cx.rng);
+            let link = &mut self.links[index];
+            let size = link.send(cx, &mut self.ids, due, lag(link.peer));
+            if link.is_direct_to_zone() {
+                cx.uplink.sent(now, link.peer, size);
+            }
+            self.charge_budget(now, &cx.config, size);
+            // Move the link to the back, so that links take turns if the budget doesn't cover them
+            // all.
+            self.links[index..].rotate_left(1);
         }
-        Due { records: now >= self.records.next(), maps: now >= self.maps.next() }
+        if has_sent_early {
+            self.early_batches.allows(now, self.maps.period() / EARLY_PER_PERIOD, EARLY_PER_PERIOD);
+        }
+        let maps = (is_batch_due || has_sent_early) && now >= self.budget_at;
+        self.send_shortcuts(cx, Due { records: are_records_due, maps });
     }
 
-    /// Sends every change that is due, first to the neighbors and then over shortcuts. Map changes
-    /// also have to stay within the send budget.
-    fn send_batches(&mut self, cx: &mut Context, mut due: Due, is_behind: bool) {
-        let now = cx.now;
-        let are_maps_due = due.maps;
-        loop {
-            due.maps = are_maps_due && now >= self.budget_at;
-            let ready_link =
-                self.links.iter().position(|link| link.is_open() && link.queue.has_any(due));
-            let queue = match ready_link {
-                Some(index) => &self.links[index].queue,
-                None if self.shortcuts.next().has_any(due) => self.shortcuts.next(),
-                None => return,
-            };
-            let contents = Due { records: queue.has_records(), maps: due.maps && queue.has_maps() };
-            self.advance_pacers(now, contents, &mut cx.rng);
-            let size = match ready_link {
-                Some(index) => self.send_on_link(cx, index, due, is_behind),
-                None => self.send_shortcuts(cx),
-            };
-            self.charge_budget(now, &cx.config, size);
+    fn send_shortcuts(&mut self, cx: &mut Context, due: Due) {
+        if !self.shortcuts.has_any(due) {
+            return;
         }
+        let queue = std::mem::take(&mut self.shortcuts);
+        self.advance_pacers(cx.now, queue.contents(due), &mut cx.rng);
+        let neighbors: Vec<PeerAddr> = self.neighbors().map(|link| link.peer).collect();
+        let size = shortcuts::send_to_random(cx, queue, &neighbors, self.is_cut_off());
+        self.charge_budget(cx.now, &cx.config, size);
     }
 
     /// Tells the pacers about a rumor with these contents. Only the first rumor of a batch counts.
@@ -311,22 +462,9 @@ impl Broadcast {
         }
     }
 
-    /// Sends one rumor to a neighbor, and returns its size.
-    fn send_on_link(&mut self, cx: &mut Context, index: usize, due: Due, is_behind: bool) -> usize {
-        let size = self.links[index].send(cx, self.ids.next(), due, is_behind);
-        // Move the link to the back, so that links take turns if the budget doesn't cover them all.
-        self.links[index..].rotate_left(1);
-        size
-    }
-
-    fn send_shortcuts(&mut self, cx: &mut Context) -> usize {
-        let neighbors: Vec<PeerAddr> = self.links.iter().map(|link| link.peer).collect();
-        self.shortcuts.send(cx, &neighbors, self.is_cut_off())
-    }
-
     /// Charges `size` bytes to the send budget. Both credit and debt are limited to one period.
     fn charge_budget(&mut self, now: Instant, config: &Config, size: usize) {
-        let period = config.budget_period();
+        let period = self.budget_period;
         let cost = period.mul_f64(size as f64 / config.send_budget as f64);
         let start = self.budget_at.max(now - period);
         self.budget_at = (start + cost).min(now + period);
@@ -342,9 +480,10 @@ impl Broadcast {
 
     fn warn_of_overload(&mut self, now: Instant, out: &mut Output) {
         if self.warnings.allows_once_a_minute(now) {
-            let text = "overloaded: keys are changing faster than this node can pass the changes \
-                        on, so updates arrive late and intermediate values are skipped; write \
-                        less, or raise `send_budget` and `limits.transfer_datagrams`";
+            let text = "overloaded: keys are changing faster than this node can fetch the changes \
+                        or pass them on, so updates arrive late and intermediate values are \
+                        skipped; have the members write less or, if the network can carry more, \
+                        raise `send_budget` and `limits.transfer_datagrams`";
             out.log(Level::Warn, text.to_owned());
         }
     }
@@ -387,8 +526,8 @@ mod tests {
             broadcast.state_changed(cx, *peer);
         }
         let item = Item::Record(cx.me());
-        broadcast.add(cx.now, &cx.members, item.clone());
-        broadcast.flush(cx, false);
+        broadcast.add_record(cx, cx.me());
+        broadcast.flush(cx, &|_| Lag::default());
         let old = broadcast.links[0].peer;
         membership::report(cx, old, MemberState::Failed, None);
         broadcast.state_changed(cx, old);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
@@ -16,8 +17,11 @@ use crate::value::Key;
 /// The maximum number of queued records. It is only reached when thousands of members start
 /// together, and at that point anti-entropy is cheaper.
 const MAX_RECORDS: usize = 512;
-/// The maximum number of queued shared keys. Any more are left to anti-entropy too.
-const MAX_SHARED: usize = 16_384;
+/// About this many announced shared keys fill a datagram.
+const ANNOUNCED_PER_RUMOR: usize = 24;
+/// On a lazy link, shared records up to this size are still sent whole, because fetching them would
+/// cost more.
+const SMALL_RECORD: usize = 64;
 
 /// Something that has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +52,8 @@ pub(super) struct Queue {
     records: BTreeSet<PeerAddr>,
     /// For each changed map, the version that the receiver already has.
     maps: BTreeMap<PeerAddr, u64>,
+    /// The owners in `maps` whose changes include a rare one.
+    rare: Vec<PeerAddr>,
     /// The owner whose map was sent last. Owners take turns in address order.
     last: Option<PeerAddr>,
     shared: SortedMap<Key, ()>,
@@ -74,8 +80,9 @@ impl Batch {
 }
 
 impl Queue {
-    pub(super) fn is_empty(&self) -> bool {
-        !self.has_records() && !self.has_maps()
+    /// Whether waiting any longer would only make for more rumors.
+    pub(super) fn fills_a_rumor(&self) -> bool {
+        self.shared.len() + self.maps.len() >= ANNOUNCED_PER_RUMOR
     }
 
     pub(super) fn has_records(&self) -> bool {
@@ -96,6 +103,11 @@ impl Queue {
         (due.records && self.has_records()) || (due.maps && self.has_maps())
     }
 
+    /// The kinds of changes that a rumor would contain now.
+    pub(super) fn contents(&self, due: Due) -> Due {
+        Due { records: self.has_records(), maps: due.maps && self.has_maps() }
+    }
+
     /// The number of maps with changes.
     pub(super) fn maps(&self) -> usize {
         self.maps.len()
@@ -107,7 +119,7 @@ impl Queue {
         self.records.iter().copied().map(Item::Record).chain(maps).chain(shared)
     }
 
-    pub(super) fn add(&mut self, item: Item) {
+    pub(super) fn add(&mut self, item: Item, limits: &Limits) {
         let is_full = self.records.len() >= MAX_RECORDS;
         match item {
             Item::Record(_) if is_full => {}
@@ -120,8 +132,16 @@ impl Queue {
                 let queued_from = self.maps.entry(owner).or_insert(from);
                 *queued_from = from.min(*queued_from);
             }
-            Item::Shared(_) if self.shared.len() >= MAX_SHARED => {}
+            // Any more are left to anti-entropy too.
+            Item::Shared(_) if self.shared.len() >= limits.shared_keys() => {}
             Item::Shared(key) => self.shared.insert(key, ()),
+        }
+    }
+
+    /// Notes that the changes to a map include a rare one.
+    pub(super) fn mark_rare(&mut self, owner: PeerAddr) {
+        if self.maps.contains_key(&owner) && !self.rare.contains(&owner) {
+            self.rare.push(owner);
         }
     }
 
@@ -138,9 +158,14 @@ impl Queue {
         let Some(from) = self.maps.get_mut(&owner) else { return };
         let Some(member) = members.of_generation(owner, theirs.generation) else { return };
         *from = theirs.max_version.max(*from);
-        if *from >= member.progress().max_version {
-            self.maps.remove(&owner);
+        if *from >= member.full_progress().max_version {
+            self.remove_map(owner);
         }
+    }
+
+    fn remove_map(&mut self, owner: PeerAddr) {
+        self.maps.remove(&owner);
+        self.rare.retain(|rare| *rare != owner);
     }
 
     /// Notes that the receiver has the latest record of a shared key.
@@ -151,12 +176,13 @@ impl Queue {
     /// Takes out as many changes as fit in a rumor, records first.
     ///
     /// Records are included even if they aren't due, and each brings its member's map along. Other
-    /// maps are only included if they are due.
-    pub(super) fn take(&mut self, cx: &Context, due: Due) -> Batch {
+    /// maps are only included if they are due. If `is_lazy` is set, the changes are only announced.
+    pub(super) fn take(&mut self, cx: &Context, due: Due, is_lazy: bool) -> Batch {
         let Context { now, ref members, ref table, .. } = *cx;
         let room = cx.room();
         let own_generation = members.own().progress().generation;
-        let packer = Packer::for_rumors(room);
+        let mut packer = Packer::for_rumors(room);
+        packer.is_lazy = is_lazy;
         let mut batch =
             Batch { items: Vec::new(), records: Vec::new(), packer, shared: Vec::new() };
         while let Some(peer) = self.records.first().copied() {
@@ -199,7 +225,9 @@ impl Queue {
         while let Some(key) = self.next_shared() {
             let before = batch.shared.len();
             if let Some(record) = table.get(&key) {
-                if SHARED_ITEM_BYTES + key.len() + record.encoded().len() <= room {
+                let size = record.encoded().len();
+                let is_wanted = size <= SMALL_RECORD || !batch.packer.is_lazy;
+                if is_wanted && SHARED_ITEM_BYTES + key.len() + size <= room {
                     put_shared(&mut batch.shared, &key, record, now);
                 } else {
                     put_shared_id(&mut batch.shared, &key, record);
@@ -246,11 +274,12 @@ impl Queue {
         let progress = Progress { max_version: from, ..mine.unwrap_or_default() };
         let had_whole_datagram = used == 0 && batch.packer.deltas().is_empty();
         let mut digest = Digest { owner, progress, until: 0 };
+        batch.packer.is_rare = self.rare.contains(&owner);
         let packed = batch.packer.put(members, now, &mut digest, used);
         if packed != Packed::All && !had_whole_datagram {
             return false;
         }
-        self.maps.remove(&owner);
+        self.remove_map(owner);
         batch.items.push(Item::Map(owner, from));
         true
     }
@@ -264,8 +293,8 @@ mod tests {
     fn full_queue_drops_a_new_member_together_with_its_map() {
         let mut queue = Queue::default();
         for peer in Context::with_peers(600).members.alive() {
-            queue.add(Item::Record(*peer));
-            queue.add(Item::Map(*peer, 0));
+            queue.add(Item::Record(*peer), &Limits::default());
+            queue.add(Item::Map(*peer, 0), &Limits::default());
         }
         assert_eq!(queue.maps(), MAX_RECORDS);
     }

@@ -28,7 +28,7 @@ use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
 use crate::protocol::admission::{Admission, Admitted};
 use crate::protocol::anti_entropy::{self, AntiEntropy};
-use crate::protocol::broadcast::{Broadcast, Item};
+use crate::protocol::broadcast::{Broadcast, Lag};
 use crate::protocol::clock::AwakeClock;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::detector::{Isolation, Observers, RoundTripCheck, Suspicions};
@@ -40,9 +40,10 @@ use crate::protocol::output::Output;
 use crate::protocol::path::{ReplyBudget, Sender, Tokens};
 use crate::protocol::ping::Pings;
 use crate::protocol::saving::Saver;
+use crate::protocol::serve::Server;
 use crate::protocol::shared::{self, Receipts, Repair};
 use crate::protocol::state::{Members, OwnMap, Progress, Record, Status};
-use crate::protocol::transfer::{Server, Transfers};
+use crate::protocol::transfer::Transfers;
 use crate::protocol::wire::{Compare, Heartbeat, Message, Opened, Part, Rumor};
 use crate::protocol::{listing, maps, witness};
 use crate::stats::Refusal;
@@ -155,9 +156,10 @@ impl Core {
             return Instant::MAX;
         }
         let next_send = earliest([
-            self.broadcast.next_deadline(self.cx.now),
+            self.broadcast.next_deadline(&self.cx),
             self.transfers.next_deadline(),
-            self.server.next_deadline(),
+            self.server.next_deadline(&self.cx),
+            self.cx.uplink.next_deadline(self.cx.now),
         ]);
         if self.has_left() {
             return next_send;
@@ -197,6 +199,8 @@ impl Core {
         NameConflicts::handle_interval(cx);
         witness::handle_interval(cx);
         self.anti_entropy.handle_interval(cx, substitute);
+        cx.estimates.drop_unused(cx.now);
+        self.broadcast.handle_interval(cx);
         self.transfers.handle_interval(cx);
         self.repair.handle_interval(cx.now, &cx.table);
         self.server.handle_interval(cx.now, &cx.config.limits);
@@ -391,7 +395,10 @@ impl Core {
             Message::Heartbeat(heartbeat) => self.route_heartbeat(sender, heartbeat),
             Message::Probe(probe) => self.observers.handle_probe(cx, sender, probe.peer),
             Message::Report(report) => self.observers.handle_report(cx, sender, report),
-            Message::Ping(ping) => self.pings.handle(cx, sender, *ping),
+            Message::Ping(ping) => {
+                self.pings.handle(cx, sender, *ping);
+                self.broadcast.handle_ping(cx, sender, *ping);
+            }
             // After a pause, their ages are wrong. They will be sent again.
             Message::Departures(_) if self.clock.is_resuming() => {}
             Message::Departures(message) => witness::handle(cx, sender, message),
@@ -541,14 +548,14 @@ impl Core {
             match notice {
                 Notice::RecordChanged(peer) => {
                     if !hearsay::is_unconfirmed(&cx.members, peer) {
-                        self.broadcast.add(cx.now, &cx.members, Item::Record(peer));
+                        self.broadcast.add_record(cx, peer);
                     }
                 }
-                Notice::MapChanged(owner, from) => {
-                    self.broadcast.add(cx.now, &cx.members, Item::Map(owner, from))
+                Notice::MapChanged(owner, from, urgency) => {
+                    self.broadcast.add_map(cx, owner, from, urgency);
                 }
-                Notice::SharedChanged { key, source } => {
-                    self.broadcast.add_shared(cx.now, &cx.members, key, source);
+                Notice::SharedChanged { key, source, urgency } => {
+                    self.broadcast.add_shared(cx, key, source, urgency);
                 }
                 Notice::CaughtUp { peer, since, changes } => {
                     self.receipts.send(cx, &peer, since, changes);
@@ -602,6 +609,7 @@ impl Core {
         std::mem::swap(&mut self.cx.out, out);
         self.cx.now = now;
         self.cx.awake = self.clock.at(now);
+        self.cx.uplink.expire(now);
         if let Some(pause) = pause {
             self.cx.stats.pauses += 1;
             if pause >= AwakeClock::LONG_PAUSE {
@@ -628,6 +636,8 @@ impl Core {
         // The call may have found entries or values to fetch.
         self.route_notices();
         let is_joining = self.joiner.needs_state(&self.cx.members);
+        // The transfers that are waiting get the room that this frees, before the pulls continue.
+        self.repair.handle_deadlines(&mut self.cx);
         self.transfers.flush(&mut self.cx, is_joining);
         if !self.has_left() {
             self.repair.flush(&mut self.cx);
@@ -656,10 +666,14 @@ impl Core {
         }
         let is_behind = self.is_behind();
         let sent = self.cx.stats.bytes_sent;
-        self.broadcast.flush(&mut self.cx, is_behind);
+        let lag =
+            |peer| Lag { is_behind, is_behind_receiver: self.transfers.is_behind_on(now, peer) };
+        self.broadcast.flush(&mut self.cx, &lag);
         self.server.count_rumors(&self.cx, self.cx.stats.bytes_sent - sent);
+        self.broadcast.check_uplink(&mut self.cx);
         if !self.has_left() {
-            self.receipts.flush(&mut self.cx, self.broadcast.neighbor());
+            self.receipts
+                .flush(&mut self.cx, |cx| self.broadcast.nearest_peers(cx).first().copied());
         }
         std::mem::swap(&mut self.cx.out, out);
     }

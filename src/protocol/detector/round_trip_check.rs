@@ -29,6 +29,8 @@ pub(crate) struct RoundTripCheck {
     due: Option<Instant>,
     /// The last check, until it is answered.
     pending: Option<Check>,
+    /// Whether the last answer was far from the estimate.
+    is_in_doubt: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +46,13 @@ impl RoundTripCheck {
             Some(due) => due <= cx.now,
             None => has_zone || matters(cx.round_trip.mean(), cx.config.interval),
         };
-        if is_due && let Some(peer) = cx.sample(1).pop() {
+        if !is_due {
+            return;
+        }
+        let is_in_doubt = std::mem::take(&mut self.is_in_doubt);
+        let alive = |peer| cx.members.is_alive(peer);
+        let farthest = is_in_doubt.then(|| cx.estimates.farthest(alive)).flatten();
+        if let Some(peer) = farthest.or_else(|| cx.sample(1).pop()) {
             cx.send_probe(peer);
             self.pending = Some(Check { peer, sent: cx.now });
             let period = if has_zone { PERIOD_IN_A_ZONE } else { PERIOD };
@@ -53,7 +61,8 @@ impl RoundTripCheck {
     }
 
     /// Handles the answer to a check. If the estimate is far off, checks again in the next
-    /// interval.
+    /// interval. That check goes to the farthest peer, because some peers may simply be much nearer
+    /// than others.
     pub(crate) fn handle_heartbeat(
         &mut self,
         cx: &mut Context,
@@ -71,11 +80,14 @@ impl RoundTripCheck {
         }
         cx.round_trip.sample(cx.now, sample);
         let mean = cx.round_trip.mean();
+        let now = cx.now;
+        cx.estimate_mut(peer).sample(now, sample);
         let is_too_high = sample < mean / 2 && matters(mean, cx.config.interval);
         // Without a zone, the acks of neighbors correct an estimate that is too low.
         let has_zone = cx.members.own_zone().is_some();
         let is_too_low = has_zone && mean < sample / 2 && matters(sample, cx.config.interval);
-        if is_too_high || is_too_low {
+        self.is_in_doubt = is_too_high || is_too_low;
+        if self.is_in_doubt {
             self.due = Some(cx.now);
         }
     }

@@ -55,7 +55,7 @@ use seed::Seed;
 
 /// A node warns if no seed has answered after this time.
 const SEED_TIMEOUT: Duration = Duration::from_secs(5);
-/// A node that has reached nobody after this time falls back on its saved table.
+/// A node that hasn't joined after this time falls back on its saved table.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A contact that comes back later than this is a replay.
 const MAX_ECHO_DELAY: Duration = Duration::from_millis(50);
@@ -259,6 +259,10 @@ impl Joiner {
         if !is_replay {
             self.note_answer(to, answer);
         }
+        if let Answer::Member(_) = answer {
+            // On a long link, getting to know that member takes longer than a seed usually waits.
+            self.contacted(cx.now);
+        }
         true
     }
 
@@ -382,7 +386,8 @@ impl Joiner {
         self.offline_at = self.offline_at.max(Some(now + Duration::from_secs(1)));
     }
 
-    /// Notes that someone is trying to reach this node. On a bad network that takes many attempts.
+    /// Notes that a member has answered, or is trying to reach this node. On a bad network, a join
+    /// takes many attempts.
     pub(super) fn contacted(&mut self, now: Instant) {
         self.sign_of_a_cluster = Some(now);
     }
@@ -461,14 +466,14 @@ impl Joiner {
         }
     }
 
-    /// Lets applications read the saved table if nobody is there to correct it.
+    /// Lets applications read the saved table if the join is taking too long.
     fn fall_back_if_offline(&mut self, cx: &mut Context) {
         self.offline_at = self.offline_at.filter(|due| cx.now < *due);
-        let is_offline = self.offline_at.is_none() && cx.members.alive().is_empty();
-        if is_offline && self.saved_table == SavedTable::Found && !cx.is_table_readable() {
+        let is_late = self.offline_at.is_none();
+        if is_late && self.saved_table == SavedTable::Found && !cx.is_table_readable() {
             cx.has_booted_offline = true;
             cx.out.has_progress = true;
-            let text = "no member has answered, so this node is using its saved shared keys, which \
+            let text = "this node hasn't joined yet, so it is using its saved shared keys, which \
                         may be out of date; it isn't ready and rejects writes until it has joined";
             cx.out.log(Level::Warn, text.to_owned());
         }

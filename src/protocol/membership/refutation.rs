@@ -9,8 +9,8 @@ use log::Level;
 use crate::event::Event;
 use crate::member::MemberState;
 use crate::protocol::clock::{Limiter, YEAR_2020_MS};
-use crate::protocol::context::{Context, Notice};
-use crate::protocol::state::{OwnMap, Progress, Status};
+use crate::protocol::context::{Context, Notice, Urgency};
+use crate::protocol::state::{OwnMap, Progress, Status, is_transient};
 use crate::protocol::wire::{OwnerDelta, WireEntry};
 use crate::stats::Refusal;
 
@@ -142,7 +142,8 @@ fn has_foreign_changes(own: &OwnMap, part: &OwnerDelta<'_>) -> bool {
     }
     let is_foreign = |entry: WireEntry<'_>| {
         let own_version = own.map().get(entry.key).map_or(0, |own_entry| own_entry.version);
-        entry.version > own_version.max(mine.gc_version)
+        // A transient entry expires without a trace, and a little later in the copies.
+        entry.version > own_version.max(mine.gc_version) && !is_transient(entry.key)
     };
     claim.max_version > mine.max_version || part.entries.clone().flatten().any(is_foreign)
 }
@@ -154,6 +155,6 @@ pub(super) fn take_generation_above(cx: &mut Context, other: u64) -> u64 {
     cx.members.change_own(|own| own.start_generation(generation));
     cx.members.set_own_status(Status::ALIVE);
     cx.notify(Notice::RecordChanged(cx.me()));
-    cx.notify(Notice::MapChanged(cx.me(), 0));
+    cx.notify(Notice::MapChanged(cx.me(), 0, Urgency::Routine));
     generation
 }

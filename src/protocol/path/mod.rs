@@ -1,12 +1,17 @@
-//! Address validation: an address receives only small datagrams until a node there has echoed a
-//! token (RFC 9000, section 8.1). This keeps an attacker from using a forged source address to
-//! flood a victim.
+//! The paths to other members: their estimates of delay and capacity, and their validation.
+//!
+//! # Address validation
+//! An address receives only small datagrams until a node there has echoed a token (RFC 9000,
+//! section 8.1). This keeps an attacker from using a forged source address to flood a victim.
 //!
 //! Each side sends the other a token, which can only be echoed by someone who receives datagrams at
 //! that address. A token is a keyed hash of the address and the hour, so its issuer doesn't have to
 //! store it.
 
+mod estimate;
 mod round_trip;
+mod uplink;
+mod window;
 
 use std::hash::Hasher;
 use std::net::SocketAddr;
@@ -18,7 +23,10 @@ use siphasher::sip::SipHasher13;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 
-pub(super) use round_trip::RoundTrip;
+pub(super) use estimate::{Estimate, Estimates, LOCAL_ROUND_TRIP, is_much_longer};
+pub(super) use round_trip::{MIN_LATENESS, RoundTrip};
+pub(super) use uplink::Uplink;
+pub(super) use window::{Delays, Flight, MIN_WINDOW};
 
 /// How many bytes an unvalidated address may receive in reply to each byte that came from it.
 pub(crate) const MAX_AMPLIFICATION: usize = 3;
@@ -86,6 +94,11 @@ pub(crate) struct Path {
 }
 
 impl Path {
+    /// The destination as the address of a member.
+    pub(crate) fn peer(&self) -> PeerAddr {
+        self.to.into()
+    }
+
     /// This path without its tokens, for messages that don't need a validated address.
     pub(crate) fn bare(self) -> Path {
         Path { echo: None, token: None, ..self }

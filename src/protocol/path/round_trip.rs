@@ -5,8 +5,9 @@ use std::time::Duration;
 use crate::instant::Instant;
 
 /// An answer must be at least this late to count as lost, however steady the round trips are.
-const MIN_LATENESS: Duration = Duration::from_millis(20);
-/// Samples are capped at this, because an answer may have sat in the socket during a pause.
+pub(crate) const MIN_LATENESS: Duration = Duration::from_millis(20);
+/// Samples are capped at this, or at twice the previous one, because an answer may have sat in the
+/// socket during a pause.
 const MAX_SAMPLE: Duration = Duration::from_secs(1);
 /// Answers that arrive within this time count as one sample. When a pause ends, at either end of
 /// the path, all the answers that it held up arrive together.
@@ -17,6 +18,7 @@ const MIN_SAMPLE_GAP: Duration = Duration::from_millis(20);
 pub(crate) struct RoundTrip {
     mean: Duration,
     deviation: Duration,
+    previous: Duration,
     next_sample: Instant,
 }
 
@@ -25,6 +27,7 @@ impl RoundTrip {
     pub(crate) const UNKNOWN: RoundTrip = RoundTrip {
         mean: Duration::ZERO,
         deviation: Duration::from_millis(50),
+        previous: Duration::ZERO,
         next_sample: Instant::ZERO,
     };
 
@@ -34,7 +37,8 @@ impl RoundTrip {
             return;
         }
         self.next_sample = now + MIN_SAMPLE_GAP;
-        let sample = sample.min(MAX_SAMPLE);
+        let sample = sample.min(MAX_SAMPLE.max(self.previous * 2));
+        self.previous = sample;
         if self.mean.is_zero() {
             self.mean = sample;
             self.deviation = sample / 2;
@@ -50,7 +54,12 @@ impl RoundTrip {
 
     /// The time after which an answer counts as lost.
     pub(crate) fn timeout(&self) -> Duration {
-        self.mean + (self.deviation * 4).clamp(MIN_LATENESS, MAX_SAMPLE / 2)
+        self.mean + self.lateness()
+    }
+
+    /// How much later than the mean that is.
+    pub(crate) fn lateness(&self) -> Duration {
+        (self.deviation * 4).clamp(MIN_LATENESS, self.previous.max(MAX_SAMPLE / 2))
     }
 }
 

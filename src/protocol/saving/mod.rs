@@ -410,7 +410,7 @@ impl Save {
 fn restore(cx: &mut Context, name: &str, body: &[u8], age: Duration) -> Result<(), String> {
     for item in SharedItems::new(body) {
         let item = item.map_err(|_| damaged(name))?;
-        if shared::restore(cx, &item, age) == Err(Refusal::MemoryFull) {
+        if shared::restore(cx, &item, age, None) == Err(Refusal::MemoryFull) {
             return Err("its shared keys exceed `limits.total_bytes`; raise that limit".to_owned());
         }
     }

@@ -15,8 +15,9 @@ use log::Level;
 
 use crate::error::Error;
 use crate::instant::Instant;
+use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
-use crate::protocol::context::{Context, Notice};
+use crate::protocol::context::{Context, Notice, ROUTINE_WITHIN, Urgency};
 use crate::protocol::maps;
 use crate::protocol::state::{KEPT_DELETIONS, Keep, MAX_RANKED, SharedRecord, Stamp};
 use crate::protocol::wire::{SharedContent, SharedItem};
@@ -93,14 +94,13 @@ pub(super) fn write(
         records.push(record);
     }
     // Concurrent writers can exceed the quota together. The table may then change, but not grow.
-    let most_keys = limits.keys.div_ceil(4).max(before.keys);
+    let most_keys = limits.shared_keys().max(before.keys);
     let most_bytes = (limits.map_bytes / 4).min(limits.total_bytes).max(before.bytes);
     if after.keys > most_keys || after.bytes > most_bytes {
         return Err(Error::SharedKeysFull { keys: before.keys, bytes: before.bytes });
     }
     for (SharedChange { key, .. }, record) in changes.iter().zip(records) {
-        store(cx, key, record);
-        cx.notify(Notice::SharedChanged { key: key.clone(), source: cx.me() });
+        store_news(cx, key, record, cx.me());
     }
     Ok(())
 }
@@ -156,12 +156,18 @@ fn whole_seconds(time: Duration) -> u64 {
     time.saturating_add(Duration::from_nanos(999_999_999)).as_secs()
 }
 
-/// Merges an item that a peer encoded `age` ago. Returns its key if that has changed the table.
-fn merge(cx: &mut Context, item: &SharedItem<'_>, age: Duration) -> Result<Option<Key>, Refusal> {
+/// Merges an item that a peer encoded `age` ago, and returns whether that has changed the table. If
+/// there is a `source`, the change is passed on to the other neighbors.
+fn merge(
+    cx: &mut Context,
+    item: &SharedItem<'_>,
+    age: Duration,
+    source: Option<PeerAddr>,
+) -> Result<bool, Refusal> {
     if is_too_far_ahead(item, cx.adjusted_wall_micros()) {
         return Err(Refusal::FarFuture);
     }
-    restore(cx, item, age)
+    restore(cx, item, age, source)
 }
 
 fn is_too_far_ahead(item: &SharedItem<'_>, wall_clock: u64) -> bool {
@@ -173,11 +179,12 @@ pub(super) fn restore(
     cx: &mut Context,
     item: &SharedItem<'_>,
     age: Duration,
-) -> Result<Option<Key>, Refusal> {
-    let SharedContent::Record(encoded, ttl) = item.content else { return Ok(None) };
+    source: Option<PeerAddr>,
+) -> Result<bool, Refusal> {
+    let SharedContent::Record(encoded, ttl) = item.content else { return Ok(false) };
     if cx.table.get(item.key).is_some_and(|old| item.is(old)) {
         // Most changes arrive twice.
-        return Ok(None);
+        return Ok(false);
     }
     let key = Key::from(item.key);
     let deadline = ttl.map(|ttl| cx.now + ttl.saturating_sub(age));
@@ -187,7 +194,7 @@ pub(super) fn restore(
         record = record.backdated(&key);
     }
     if !cx.table.is_news(cx.now, &key, &record) {
-        return Ok(None);
+        return Ok(false);
     }
     if let Some(old) = cx.table.get(&key) {
         record = covering(record, &key, old);
@@ -200,8 +207,22 @@ pub(super) fn restore(
         return Err(Refusal::MemoryFull);
     }
     warn_if_ahead(cx, &key, &record);
-    store(cx, &key, record);
-    Ok(Some(key))
+    match source {
+        Some(source) => store_news(cx, &key, record, source),
+        None => store(cx, &key, record),
+    }
+    Ok(true)
+}
+
+/// Stores a record that peers other than `source` may not have yet.
+fn store_news(cx: &mut Context, key: &Key, record: SharedRecord, source: PeerAddr) {
+    let age = |old: &SharedRecord| record.stamp().written().saturating_sub(old.stamp().written());
+    let is_recent = |old: &SharedRecord| Duration::from_micros(age(old)) < ROUTINE_WITHIN;
+    let has_ttl = record.deadline().is_some() && !record.is_tombstone();
+    let is_renewal = has_ttl && cx.table.get(key).is_some_and(is_recent);
+    let urgency = if is_renewal { Urgency::Routine } else { Urgency::Awaited };
+    store(cx, key, record);
+    cx.notify(Notice::SharedChanged { key: key.clone(), source, urgency });
 }
 
 /// Makes a record last as long as the one that it replaces, which its writer may not have seen.

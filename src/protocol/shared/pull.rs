@@ -6,16 +6,14 @@
 //! value, so records of any size take the same path.
 
 use crate::instant::Instant;
-use crate::protocol::context::{Context, Notice};
-use crate::protocol::path::{Path, Sender};
+use crate::protocol::context::Context;
+use crate::protocol::path::{MIN_WINDOW, Path, Sender};
 use crate::protocol::shared::merge;
 use crate::protocol::state::{BUCKETS, SharedRecord, SortedMap, Table, ValueId, bucket_of};
-use crate::protocol::transfer::{
-    Assembly, FIRST_WINDOW, Window, begin_request, measure_round_trip,
-};
+use crate::protocol::transfer::{Assembly, Requests};
 use crate::protocol::wire::{
-    self, AnswerLimit, Message, PAGE_BYTES, Page, Piece, Query, SUM_BYTES, SharedContent,
-    SharedItem, SharedItems, fold_sums,
+    self, AnswerLimit, Message, PAGE_BYTES, Page, Piece, Query, SAFE_DATAGRAM, SUM_BYTES,
+    SharedContent, SharedItem, SharedItems, fold_sums,
 };
 use crate::stats::Refusal;
 use crate::value::Key;
@@ -96,7 +94,7 @@ struct Partial {
 pub(super) struct Pull {
     pub(super) server: Path,
     pub(super) findings: Findings,
-    window: Window,
+    requests: Requests,
     wanted: SortedMap<Key, RecordId>,
     /// The last of the wanted keys that the current query names.
     asked_up_to: Option<Key>,
@@ -106,6 +104,7 @@ pub(super) struct Pull {
     /// Whether other members may be missing the records too.
     is_recent: bool,
     is_broken: bool,
+    has_given_up: bool,
 }
 
 impl Pull {
@@ -114,7 +113,7 @@ impl Pull {
         Pull {
             server,
             findings: Findings::default(),
-            window: Window::for_entries(FIRST_WINDOW),
+            requests: Requests::default(),
             wanted: SortedMap::new(),
             asked_up_to: None,
             listing: None,
@@ -122,6 +121,7 @@ impl Pull {
             pages: 0,
             is_recent: true,
             is_broken: false,
+            has_given_up: false,
         }
     }
 
@@ -141,27 +141,26 @@ impl Pull {
     }
 
     pub(super) fn has_request(&self, id: u32) -> bool {
-        self.window.has_request(id)
+        self.requests.has_request(id)
     }
 
-    pub(super) fn deadline(&self) -> Instant {
-        self.window.deadline()
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.requests.deadline()
     }
 
     /// The number of consecutive requests without progress, or 0 if there was at most one.
     pub(super) fn failures(&self) -> u32 {
-        self.window.failures().unwrap_or(0)
+        self.requests.failures().unwrap_or(0)
     }
 
     /// Discards answers that may have sat in the socket during a pause, because their TTLs would be
     /// too long.
     pub(super) fn resume(&mut self) {
-        self.window.cancel_requests();
+        self.requests.cancel();
     }
 
     pub(super) fn handle_queued(&mut self, cx: &mut Context, id: u32) {
-        measure_round_trip(cx, &mut self.window, id);
-        self.window.queued(cx.now, &cx.round_trip, id);
+        self.requests.queued(cx, id);
     }
 
     /// Takes the token from a refusal, so that the request can be repeated.
@@ -169,8 +168,7 @@ impl Pull {
         // A peer that has restarted no longer has the table that the earlier pages came from.
         self.is_broken |= sender.path.receiver != self.server.receiver;
         self.server.echo = sender.path.echo;
-        measure_round_trip(cx, &mut self.window, id);
-        self.ask_again(cx.now, id);
+        self.ask_again(cx, id);
     }
 
     pub(super) fn handle_piece(
@@ -179,9 +177,8 @@ impl Pull {
         sender: &Sender,
         piece: &Piece<'_>,
     ) -> Result<(), Refusal> {
-        measure_round_trip(cx, &mut self.window, piece.fragment.id);
         if !self.server.is_validated {
-            self.ask_again(cx.now, piece.fragment.id);
+            self.ask_again(cx, piece.fragment.id);
             return Ok(());
         }
         let id = piece.value;
@@ -198,11 +195,11 @@ impl Pull {
         let begin = || Partial { id, assembly: Assembly::new(id.size), arrived: cx.now };
         let partial = self.partial.get_or_insert_with(begin);
         let is_useful = partial.id == id && partial.assembly.put(piece.offset, piece.bytes);
-        self.window.arrived(cx.now, &cx.round_trip, &piece.fragment, sender.size, is_useful);
+        self.requests.arrived(cx, &piece.fragment, sender.size, is_useful);
         let Some(mut whole) = self.partial.take_if(|it| it.assembly.is_complete()) else {
             return Ok(());
         };
-        self.window.end_answer(cx.now);
+        self.requests.end_answer(cx.now);
         let bytes = whole.assembly.take_bytes();
         let Some(page) = Page::decode(&bytes).ok().filter(|_| ValueId::of(&bytes) == id) else {
             self.is_broken = true;
@@ -210,6 +207,14 @@ impl Pull {
         };
         self.read_page(cx, &page, whole.arrived);
         Ok(())
+    }
+
+    /// Ends the last request if its answer is finished or overdue.
+    pub(super) fn handle_deadline(&mut self, cx: &mut Context) {
+        if self.deadline().is_some_and(|deadline| deadline <= cx.now) {
+            let is_worth_trying = self.requests.end(cx);
+            self.has_given_up = !is_worth_trying;
+        }
     }
 
     /// Sends the next request if it is due. An urgent one doesn't wait for the peer's send budget.
@@ -220,27 +225,33 @@ impl Pull {
         if self.wanted.is_empty() && self.listing.is_none() {
             return Status::Complete;
         }
-        if cx.now < self.window.deadline() {
+        if self.requests.is_pending() {
             return Status::Running;
         }
-        let is_first_request = self.window.in_flight() == 0;
-        if !is_first_request && !self.window.adapt(&cx.round_trip, &cx.config.limits) {
+        if self.has_given_up {
             return Status::Failed;
         }
         let query = self.next_query(cx.room());
         let most = cx.config.limits.transfer_datagrams / MAX_PULLS;
-        let (id, limit) = begin_request(cx, &mut self.window, self.server.to.into(), most);
+        // There are only a few pulls, so they needn't wait for room like transfers.
+        let room = Requests::room(cx, self.server.peer()).max(MIN_WINDOW / SAFE_DATAGRAM);
+        let (id, limit) = self.requests.begin(cx, self.server.peer(), room.min(most));
         let is_exempt = is_urgent || !self.server.is_validated;
         let limit = AnswerLimit { is_exempt, ..limit };
         cx.send(&self.server, &Message::Pull(wire::Pull { id, limit, query: &query }));
         Status::Running
     }
 
+    /// Frees the room that the last request took. Call it before dropping the pull.
+    pub(super) fn end(&mut self, cx: &mut Context) {
+        self.requests.end(cx);
+    }
+
     /// Handles an answer that shows nothing but that the peer is there.
-    fn ask_again(&mut self, now: Instant, id: u32) {
+    fn ask_again(&mut self, cx: &mut Context, id: u32) {
         self.server.is_validated = true;
-        self.window.rejected(id);
-        self.window.end_answer(now);
+        self.requests.rejected(cx, id);
+        self.requests.end_answer(cx.now);
     }
 
     fn next_query(&mut self, room: usize) -> Vec<u8> {
@@ -339,14 +350,8 @@ impl Pull {
             }
             return is_wanted;
         }
-        match merge(cx, item, cx.now - arrived) {
-            Ok(Some(key)) => {
-                if self.is_recent {
-                    cx.notify(Notice::SharedChanged { key, source: self.server.to.into() });
-                }
-                true
-            }
-            Ok(None) => false,
+        match merge(cx, item, cx.now - arrived, self.is_recent.then_some(self.server.peer())) {
+            Ok(is_news) => is_news,
             Err(reason) => {
                 self.findings.has_refused = true;
                 self.findings.is_over_limit |= reason == Refusal::MemoryFull;

@@ -111,7 +111,8 @@ impl Receipts {
         // Its pulls may belong to a long comparison that the handover is queued behind, so a second
         // peer gets a chance regardless.
         if self.asked == Some(peer) && self.attempts > 1 {
-            self.next_attempt = self.next_attempt.max(cx.now + cx.round_trip.timeout() * 4);
+            self.next_attempt =
+                self.next_attempt.max(cx.now + cx.estimate(peer).timeout(Duration::ZERO, 0) * 4);
         }
     }
 
@@ -131,7 +132,11 @@ impl Receipts {
 
     /// Sends a handover if one is due. The first goes to `neighbor`, which probably has the changes
     /// already.
-    pub(crate) fn flush(&mut self, cx: &mut Context, neighbor: Option<PeerAddr>) {
+    pub(crate) fn flush(
+        &mut self,
+        cx: &mut Context,
+        neighbor: impl Fn(&Context) -> Option<PeerAddr>,
+    ) {
         if !self.is_waiting() {
             return self.start_over();
         }
@@ -139,16 +144,14 @@ impl Receipts {
             return;
         }
         let candidates: Vec<PeerAddr> = self.candidates(&cx.members).collect();
-        let neighbor = neighbor.filter(|peer| self.attempts == 0 && candidates.contains(peer));
+        let neighbor = neighbor(cx).filter(|peer| self.attempts == 0 && candidates.contains(peer));
         let Some(peer) = neighbor.or_else(|| cx.rng.choice(candidates)) else { return };
         let since = if self.has_unconfirmed_write() { self.replicated } else { 0 };
         let handover = Handover { since, changes: cx.table.changes(), table_sum: cx.table.sum() };
         cx.send(&cx.path_to(peer), &Message::Handover(handover));
         self.asked = Some(peer);
         self.attempts = self.attempts.saturating_add(1);
-        let timeout = cx.round_trip.timeout();
-        let backoff = (timeout * (self.attempts - 1)).min(cx.config.interval);
-        self.next_attempt = cx.now + timeout + backoff;
+        self.next_attempt = cx.now + cx.estimate(peer).timeout(Duration::ZERO, self.attempts);
     }
 
     /// Starts handing over the table, which has had this many changes.

@@ -18,8 +18,6 @@ use crate::protocol::wire::{Handover, Heartbeat, Piece, SharedContent, SharedIte
 use crate::stats::Refusal;
 use crate::value::Key;
 
-/// The maximum number of announced records that wait for a pull. The rest is left to comparisons.
-const MAX_ANNOUNCED: usize = 16_384;
 /// The maximum number of announced records in one pull, so that the peers take turns.
 const RECORDS_PER_PULL: usize = 64;
 /// The maximum number of peers that wait for a comparison.
@@ -118,15 +116,15 @@ impl Repair {
             SharedContent::Hash(_) => false,
         };
         if is_usable {
-            match merge(cx, item, Duration::ZERO) {
-                Ok(Some(key)) => cx.notify(Notice::SharedChanged { key, source: sender.peer }),
-                Ok(None) => {}
-                Err(reason) => cx.refuse(reason, sender.from),
+            if let Err(reason) = merge(cx, item, Duration::ZERO, Some(sender.peer)) {
+                cx.refuse(reason, sender.from);
             }
             return;
         }
         let id = RecordId::of(item);
-        if id.is_missing_from(&cx.table, item.key) && self.announced.len() < MAX_ANNOUNCED {
+        // Any more are left to comparisons.
+        let has_room = self.announced.len() < cx.config.limits.shared_keys();
+        if id.is_missing_from(&cx.table, item.key) && has_room {
             self.announced.push(Announced { key: item.key.into(), id, source: cx.source(sender) });
             self.has_changed = true;
         }
@@ -253,10 +251,17 @@ impl Repair {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.running.iter().map(|running| running.pull.deadline()).min()
+        self.running.iter().filter_map(|running| running.pull.deadline()).min()
     }
 
-    /// Continues the pulls whose answers are finished or overdue, and starts new ones.
+    /// Ends the requests whose answers are finished or overdue.
+    pub(crate) fn handle_deadlines(&mut self, cx: &mut Context) {
+        for running in &mut self.running {
+            running.pull.handle_deadline(cx);
+        }
+    }
+
+    /// Continues the pulls whose requests have ended, and starts new ones.
     pub(crate) fn flush(&mut self, cx: &mut Context) {
         self.advance(cx);
         if std::mem::take(&mut self.has_changed) {
@@ -345,24 +350,27 @@ impl Repair {
     fn advance(&mut self, cx: &mut Context) {
         for index in (0..self.running.len()).rev() {
             let is_urgent = self.is_urgent(&self.running[index]);
-            let is_in_the_way = self.is_in_the_way(&self.running[index].pull);
+            let is_in_the_way = self.is_in_the_way(&self.running[index]);
             let pull = &mut self.running[index].pull;
             let status = if is_in_the_way { Status::Failed } else { pull.advance(cx, is_urgent) };
             if status != Status::Running {
-                let ended = self.running.swap_remove(index);
+                let mut ended = self.running.swap_remove(index);
+                ended.pull.end(cx);
                 self.end(cx, &ended, status);
             }
         }
     }
 
-    /// Whether a pull gets no answer while other peers are waiting. Its own peer doesn't count,
-    /// because starting over would discard the answers of a peer that is just far away.
-    fn is_in_the_way(&self, pull: &Pull) -> bool {
-        let compared = self.waiting.iter().map(|candidate| candidate.path);
-        let mut waiting = compared.chain(self.announced.iter().map(|announced| announced.source));
-        let is_other =
-            |path: Path| path.to != pull.server.to || path.receiver != pull.server.receiver;
-        pull.failures() >= IMPATIENT_AFTER && waiting.any(is_other)
+    /// Whether a pull gets no answer, and keeps a pull from another peer waiting.
+    fn is_in_the_way(&self, running: &Running) -> bool {
+        let server = running.pull.server;
+        let is_other = |path: &Path| path.to != server.to || path.receiver != server.receiver;
+        let is_full = self.running.len() >= MAX_PULLS;
+        let is_held_up = |it: &Candidate| is_other(&it.path) && (is_full || running.holds_up(it));
+        let is_needed =
+            |it: &Announced| is_other(&it.source) && (is_full || running.pull.wants(&it.key));
+        running.pull.failures() >= IMPATIENT_AFTER
+            && (self.waiting.iter().any(is_held_up) || self.announced.iter().any(is_needed))
     }
 
     /// Whether a pull is an urgent comparison, or keeps one waiting.

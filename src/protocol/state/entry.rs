@@ -6,6 +6,7 @@ use std::time::Duration;
 use siphasher::sip::SipHasher13;
 
 use crate::instant::Instant;
+use crate::protocol::state::transient::is_transient;
 use crate::value::{Key, Value};
 
 /// Identifies a value without its bytes.
@@ -130,8 +131,11 @@ impl Entry {
     }
 
     /// Hashes the entry as the owner wrote it, regardless of whether the value has arrived or
-    /// expired here.
+    /// expired here. A transient entry counts as 0, because a copy may not have it.
     pub(super) fn hash(&self, key: &Key) -> u64 {
+        if is_transient(key) {
+            return 0;
+        }
         let mut hasher = SipHasher13::new();
         hasher.write(&self.version.to_le_bytes());
         hasher.write(key.as_bytes());

@@ -4,6 +4,7 @@ use crate::config::Limits;
 use crate::instant::Instant;
 use crate::protocol::state::entry::{Content, Entry};
 use crate::protocol::state::sorted::SortedMap;
+use crate::protocol::state::transient::{Omitted, is_transient};
 use crate::value::{Key, MESSAGE_PREFIX, RESERVED_PREFIX, Value};
 
 /// An entry whose value has not arrived.
@@ -78,6 +79,8 @@ pub struct Map {
     /// A version that the owner is known to have reached. Until the copy reaches it too, keys may
     /// be missing, because the owner has overwritten their earlier entries.
     pub(crate) owner_version: u64,
+    /// Boxed, because few copies ever omit anything.
+    pub(crate) omitted: Option<Box<Omitted>>,
 }
 
 impl Map {
@@ -95,6 +98,7 @@ impl Map {
         sum: 0,
         has_stale_of_this_generation: false,
         owner_version: 1,
+        omitted: None,
     };
 
     /// The entry for a key, whether or not it is readable.
@@ -165,17 +169,44 @@ impl Map {
     }
 
     /// Whether any key that had a large value at this version has yet to receive either that value
-    /// or a later one. Messages don't count, because nobody reads them as part of the map.
+    /// or a later one. Transient entries don't count.
     pub fn lacks_values_up_to(&self, version: u64) -> bool {
-        self.awaited.iter().any(|(key, it)| it.after < version && !key.starts_with(MESSAGE_PREFIX))
+        self.awaited.iter().any(|(key, it)| it.after < version && !is_transient(key))
     }
 
-    /// The messages whose payloads haven't arrived, and that expire after `time`.
-    pub(crate) fn awaited_messages(&self, time: Instant) -> impl Iterator<Item = (&Key, &Awaited)> {
+    /// The transient entries whose values haven't arrived, and that expire after `time`.
+    pub(crate) fn awaited_transient(
+        &self,
+        time: Instant,
+    ) -> impl Iterator<Item = (&Key, &Awaited)> {
         self.awaited
             .iter_after(MESSAGE_PREFIX)
             .take_while(|(key, _)| key.starts_with(MESSAGE_PREFIX))
             .filter(move |(_, awaited)| awaited.entry.deadline > Some(time))
+    }
+
+    /// The transient entries that this copy lacks.
+    pub fn omitted(&self) -> Omitted {
+        self.omitted.as_deref().copied().unwrap_or_default()
+    }
+
+    /// Whether the owner is known to write transient entries.
+    pub(crate) fn has_transient(&self) -> bool {
+        let first = self.entries.iter_after(MESSAGE_PREFIX).next();
+        self.omitted.is_some() || first.is_some_and(|(key, _)| key.starts_with(MESSAGE_PREFIX))
+    }
+
+    /// Stops waiting for transient entries and values that have expired by now.
+    pub(crate) fn give_up_on_expired(&mut self, now: Instant) {
+        self.omitted.take_if(|omitted| omitted.expires <= now);
+        let awaited = self.awaited_transient(Instant::ZERO);
+        let expired = awaited.filter(|(_, awaited)| awaited.entry.deadline <= Some(now));
+        for key in expired.map(|(key, _)| key.clone()).collect::<Vec<Key>>() {
+            // An older value in the same slot has expired even earlier.
+            if self.get(&key).is_none() {
+                self.remove(&key);
+            }
+        }
     }
 
     /// Drops the entries left over from before the owner restarted.
@@ -205,7 +236,7 @@ impl Map {
     }
 
     /// A checksum for comparing two copies with the same progress: the lower half of the wrapping
-    /// sum of all entry hashes.
+    /// sum of the hashes of all entries that aren't transient.
     ///
     /// Each hash is SipHash-1-3 with a zero key. It covers the version (8 bytes, little-endian),
     /// the key and the byte 255, followed by 0 for a tombstone, 1 and the value's hash for a value
@@ -347,7 +378,7 @@ impl Map {
         }
         let key = key.clone();
         let old = self.take(&key)?;
-        if self.awaits(&key).is_none() {
+        if self.awaits(&key).is_none() && !is_transient(&key) {
             self.put(&key, Entry { content: Content::Expired, value_hash: 0, ..old });
         }
         Some((key, old))
@@ -361,6 +392,7 @@ impl Map {
     pub(crate) fn mark_stale(&mut self) {
         self.sum = 0;
         self.owner_version = 0;
+        self.omitted = None;
         for (_, key) in std::mem::take(&mut self.by_version).iter() {
             if let Some(entry) = self.entries.get_mut(key) {
                 entry.stale = true;
@@ -378,6 +410,7 @@ impl Map {
     /// the whole map with every forged record, just by raising the generation.
     pub(crate) fn mark_old_generation_stale(&mut self) {
         self.owner_version = 0;
+        self.omitted = None;
         let confirmed = std::mem::take(&mut self.by_version);
         let mut keys: Vec<Key> = confirmed.iter().map(|(_, key)| key.clone()).collect();
         if std::mem::take(&mut self.has_stale_of_this_generation) {

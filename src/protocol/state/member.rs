@@ -215,6 +215,13 @@ impl Member {
         self.copy.as_ref().map_or(start, |copy| copy.progress())
     }
 
+    /// Like [`Member::progress`], but only as far as the copy has the transient entries too.
+    pub fn full_progress(&self) -> Progress {
+        let progress = self.progress();
+        let max_version = self.map().omitted().missing_after.unwrap_or(progress.max_version);
+        Progress { max_version, ..progress }
+    }
+
     /// The copy of the map.
     pub fn map(&self) -> &Map {
         self.copy.as_ref().map_or(&EMPTY, |copy| copy.map())

@@ -76,7 +76,7 @@ pub struct Members {
     copied_bytes: usize,
     /// The total number of entries in all copies.
     copied_entries: usize,
-    /// The peers with large values that have not arrived.
+    /// The peers with large values or transient entries that have not arrived.
     awaiting: BTreeSet<PeerAddr>,
 }
 
@@ -111,7 +111,7 @@ impl Outline {
             deadline: map.next_deadline(),
             bytes: map.bytes(),
             entries: map.len(),
-            is_awaiting: !map.has_all_values(),
+            is_awaiting: !map.has_all_values() || map.omitted.is_some(),
             is_arriving: slot.member.is_arriving() && slot.member.state() == MemberState::Alive,
         }
     }
@@ -501,7 +501,7 @@ impl Members {
         self.deadlines.first().copied()
     }
 
-    /// The peers with large values that have not arrived.
+    /// The peers with large values or transient entries that have not arrived.
     pub fn awaiting(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         self.awaiting.iter().copied()
     }

@@ -17,6 +17,7 @@ mod shared_record;
 mod sorted;
 mod table;
 mod tombstones;
+mod transient;
 
 pub use contact::Contact;
 #[cfg(feature = "sim")]
@@ -36,3 +37,7 @@ pub(crate) use sorted::SortedMap;
 pub(crate) use table::bucket_of;
 pub use table::{BUCKETS, Table, TableSnapshot};
 pub use tombstones::{KEPT_DELETIONS, KEPT_EXPIRIES, MAX_RANKED};
+#[cfg(feature = "sim")]
+pub use transient::Omitted;
+pub(crate) use transient::TRANSIENT_TTL;
+pub use transient::is_transient;

@@ -7,6 +7,7 @@ use crate::instant::Instant;
 use crate::protocol::state::entry::{Content, Entry};
 use crate::protocol::state::map::Map;
 use crate::protocol::state::progress::Progress;
+use crate::protocol::state::transient::is_transient;
 use crate::value::{Key, Value};
 
 /// A change to a key, as reported by [`Event`](crate::event::Event).
@@ -172,10 +173,13 @@ impl OwnMap {
     /// Expires one entry that is due. Call this until it returns `None`.
     ///
     /// The entry becomes a tombstone with a new version. The usual exchange of entries then
-    /// corrects members whose clock is slow, or that never received the entry.
+    /// corrects members whose clock is slow, or that never received the entry. A transient entry
+    /// just disappears.
     pub fn expire_next(&mut self, now: Instant) -> Option<Change> {
         let (key, old) = self.map.expire_next(now)?;
-        self.bury(now, &key, Content::Expired);
+        if !is_transient(&key) {
+            self.bury(now, &key, Content::Expired);
+        }
         Change::expiry(key, old)
     }
 

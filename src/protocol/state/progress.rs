@@ -68,8 +68,9 @@ impl Progress {
     }
 }
 
-/// The head of a delta, which contains all of one owner's entries with versions in (from, to].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// The head of a delta, which contains one owner's entries with versions in (from, to]. Only
+/// transient ones may be omitted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Delta {
     /// The owner's generation.
     pub generation: u64,
@@ -83,6 +84,10 @@ pub struct Delta {
     /// entries to request. Until they arrive, keys may be missing, because the owner has
     /// overwritten their earlier entries.
     pub owner_version: u64,
+    /// Whether [transient](crate::protocol::state::is_transient) entries may have been left out.
+    pub omits_transient: bool,
+    /// Whether it contains a rare change, which should be passed on at once.
+    pub is_rare: bool,
 }
 
 impl Delta {
@@ -153,8 +158,9 @@ impl Progress {
         let same_generation = asker.generation == self.generation;
         let gc_version =
             if same_generation { self.gc_version.max(asker.gc_version) } else { self.gc_version };
+        let generation = self.generation;
         let mut delta =
-            Delta { generation: self.generation, from, to: from, gc_version, owner_version };
+            Delta { generation, from, to: from, gc_version, owner_version, ..Delta::default() };
         for (key, entry) in map.after(from) {
             if entry.version > last {
                 break;

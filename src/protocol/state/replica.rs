@@ -7,6 +7,7 @@ use crate::protocol::state::entry::{Content, Entry};
 use crate::protocol::state::map::{Awaited, Map};
 use crate::protocol::state::own::Change;
 use crate::protocol::state::progress::{Delta, DeltaEntry, Progress};
+use crate::protocol::state::transient::{Omitted, TRANSIENT_TTL, is_transient};
 use crate::stats::Refusal;
 use crate::value::Key;
 
@@ -150,7 +151,7 @@ impl Replica {
         self.begin_generation(sent.generation);
         if sent.max_version == 1 && sent.gc_version == 0 {
             let generation = sent.generation;
-            let start = Delta { generation, from: 0, to: 1, gc_version: 0, owner_version: 1 };
+            let start = Delta { generation, to: 1, owner_version: 1, ..Delta::default() };
             self.apply(now, &start, std::iter::empty(), &Limits::default(), changed, |_| ());
         }
     }
@@ -166,20 +167,32 @@ impl Replica {
         mut changed: impl FnMut(Change),
         mut refused: impl FnMut(Refusal),
     ) -> Applied {
-        let held = self.progress;
+        let held = (self.progress, self.map.omitted().missing_after);
         match self.admit(delta) {
             Applied::Forward => {}
             other => return other,
         }
+        let reached = self.progress.max_version;
+        let transient_after = self.admit_transient(now, delta);
         let mut entries = entries.peekable();
         // The entries of the current update so far. If one exceeds a limit, they are all skipped.
         let mut update = Vec::new();
         let mut over_limit = None;
+        let mut previous = 0;
         while let Some(entry) = entries.next() {
-            if entry.version <= self.progress.max_version || entry.version > delta.to {
+            let after = if is_transient(&entry.key) { transient_after } else { reached };
+            if entry.version <= after.max(previous) || entry.version > delta.to {
                 continue;
             }
-            self.progress.max_version = entry.version;
+            previous = entry.version;
+            let would_stay =
+                entry.content.size() > 0 && entry.ttl.is_none_or(|ttl| ttl > TRANSIENT_TTL);
+            if would_stay && is_transient(&entry.key) {
+                // The checksum wouldn't reveal it if it were forged.
+                refused(Refusal::Malformed);
+                continue;
+            }
+            self.progress.max_version = reached.max(entry.version);
             let is_followed = |next: &DeltaEntry| next.version == entry.version.saturating_add(1);
             let continues = entry.continues && entries.peek().is_some_and(is_followed);
             if continues || !update.is_empty() {
@@ -198,7 +211,22 @@ impl Replica {
         }
         self.progress.max_version = self.progress.max_version.max(delta.to);
         self.settle(&mut changed);
-        if self.progress == held { Applied::Nothing } else { Applied::Forward }
+        let has_moved = (self.progress, self.map.omitted().missing_after) != held;
+        if has_moved { Applied::Forward } else { Applied::Nothing }
+    }
+
+    /// Decides not to fetch the transient entries that deltas have omitted so far.
+    pub fn decline_transient(&mut self) {
+        if let Some(omitted) = &mut self.map.omitted
+            && omitted.missing_after.take().is_some()
+        {
+            omitted.declined_up_to = self.progress.max_version;
+        }
+    }
+
+    /// Stops waiting for transient entries and values that have expired by now.
+    pub fn give_up_on_expired(&mut self, now: Instant) {
+        self.map.give_up_on_expired(now);
     }
 
     /// Stores a fetched value for an [awaited](Content::Awaited) key.
@@ -315,6 +343,27 @@ impl Replica {
         Applied::Forward
     }
 
+    /// Notes which transient entries will still be missing after a delta, and returns the version
+    /// after which to take the ones that it has. They are taken in order too, so a delta that
+    /// begins beyond a missing one might as well have omitted them.
+    fn admit_transient(&mut self, now: Instant, delta: &Delta) -> u64 {
+        let reached = self.progress.max_version;
+        let omitted = self.map.omitted();
+        let after = omitted.missing_after.unwrap_or(reached);
+        if delta.omits_transient || delta.from > after {
+            if delta.to > reached {
+                let expires = now + TRANSIENT_TTL;
+                let omitted = Omitted { missing_after: Some(after), expires, ..omitted };
+                self.map.omitted = Some(Box::new(omitted));
+            }
+            return u64::MAX;
+        }
+        if let Some(omitted) = &mut self.map.omitted {
+            omitted.missing_after = Some(after.max(delta.to)).filter(|version| *version < reached);
+        }
+        after
+    }
+
     /// Ends a transfer that is complete, and removes the entries that it did not confirm.
     fn settle(&mut self, changed: &mut impl FnMut(Change)) {
         let has_all_entries =
@@ -426,8 +475,8 @@ impl Replica {
             return;
         }
         let Entry { version, deadline, .. } = new;
-        let old =
-            if is_collected { self.map.remove(&key) } else { self.map.insert(&key, new.clone()) };
+        let is_gone = is_collected || (is_transient(&key) && new.content == Content::Expired);
+        let old = if is_gone { self.map.remove(&key) } else { self.map.insert(&key, new.clone()) };
         let old_value = old.and_then(|old| match old.content {
             Content::Value(value) => Some((value, old.version)),
             _ => None,

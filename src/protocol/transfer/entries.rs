@@ -40,6 +40,25 @@ struct Partial {
     arrived: Instant,
 }
 
+/// Which entries a transfer is after.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    All,
+    /// All but the [transient](crate::protocol::state::is_transient) ones.
+    Lasting,
+}
+
+impl Scope {
+    /// How far a copy has got with these entries.
+    pub(super) fn progress(self, members: &Members, owner: PeerAddr) -> Progress {
+        match (members.get(owner), self) {
+            (Some(member), Scope::All) => member.full_progress(),
+            (Some(member), Scope::Lasting) => member.progress(),
+            (None, _) => Progress::default(),
+        }
+    }
+}
+
 /// A map that is incomplete.
 #[derive(Debug)]
 struct Wanted {
@@ -61,6 +80,9 @@ pub(super) struct EntriesTransfer {
     is_outpaced: bool,
     /// Whether other members may be missing the entries too.
     is_recent: bool,
+    scope: Scope,
+    /// Whether a server has omitted transient entries that were asked for.
+    was_shortchanged: bool,
     buffer: Vec<Buffered>,
     /// Oldest first. A repeated answer usually contains the same bytes, so it can fill their gaps.
     partials: VecDeque<Partial>,
@@ -68,12 +90,14 @@ pub(super) struct EntriesTransfer {
 
 impl EntriesTransfer {
     /// `owners` are paired with the versions that were announced.
-    pub(super) fn new(owners: Vec<(PeerAddr, u64)>, is_recent: bool) -> Self {
+    pub(super) fn new(owners: Vec<(PeerAddr, u64)>, scope: Scope, is_recent: bool) -> Self {
         let wanted = |(owner, announced)| Wanted { owner, announced, goal: announced, first: None };
         EntriesTransfer {
             wanted: owners.into_iter().map(wanted).collect(),
             is_outpaced: false,
             is_recent,
+            scope,
+            was_shortchanged: false,
             buffer: Vec::new(),
             partials: VecDeque::new(),
         }
@@ -81,6 +105,15 @@ impl EntriesTransfer {
 
     pub(super) fn owners(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         self.wanted.iter().map(|wanted| wanted.owner)
+    }
+
+    pub(super) fn scope(&self) -> Scope {
+        self.scope
+    }
+
+    /// Whether the server of the last request lacks some of the entries that it was asked for.
+    pub(super) fn was_shortchanged(&self) -> bool {
+        self.was_shortchanged
     }
 
     /// Whether the transfer asks for snapshots, in which case it has to stick with its server.
@@ -104,7 +137,7 @@ impl EntriesTransfer {
     pub(super) fn needed(&self, members: &Members, limits: &Limits) -> usize {
         let mut versions: u64 = 0;
         for wanted in &self.wanted {
-            let reached = progress(members, wanted.owner).max_version;
+            let reached = self.scope.progress(members, wanted.owner).max_version;
             let missing = wanted.goal.saturating_sub(reached).max(1);
             versions = versions.saturating_add(missing);
         }
@@ -115,10 +148,13 @@ impl EntriesTransfer {
         (limits.transfer_datagrams * BUFFERED_WINDOWS).saturating_sub(self.buffer.len())
     }
 
-    pub(super) fn request(&self, cx: &mut Context, path: &Path, id: u32, limit: AnswerLimit) {
+    pub(super) fn request(&mut self, cx: &mut Context, path: &Path, id: u32, limit: AnswerLimit) {
         let digests = self.encode_digests(&cx.members, cx.room(), cx.generation());
         let wants_snapshot = self.is_outpaced;
-        let request = DigestMessage { id, limit, wants_snapshot, digests: &digests };
+        let omits_transient = self.scope == Scope::Lasting;
+        self.was_shortchanged = false;
+        let request =
+            DigestMessage { id, limit, wants_snapshot, omits_transient, digests: &digests };
         cx.send(path, &Message::Digest(request));
     }
 
@@ -127,7 +163,7 @@ impl EntriesTransfer {
         let mut bytes = Vec::new();
         for (index, owner) in self.owners().enumerate() {
             let reserved = (self.wanted.len() - index + 1) * DIGEST_BYTES;
-            for digest in self.digests(owner, progress(members, owner)) {
+            for digest in self.digests(owner, self.scope.progress(members, owner)) {
                 if bytes.len() + reserved > room {
                     // There are too many gaps, so the last digest asks for everything after it.
                     put_digest(&mut bytes, &Digest { until: 0, ..digest }, base);
@@ -227,13 +263,20 @@ impl EntriesTransfer {
         arrived: Instant,
     ) -> bool {
         let owner = part.owner;
+        let held = self.scope.progress(&cx.members, owner);
         let applied = maps::apply(cx, source, part, cx.now - arrived, self.is_recent);
-        self.follow_owner(owner, part.delta);
-        if applied == Applied::Gap {
+        self.follow_owner(&cx.members, owner, part.delta);
+        if self.scope == Scope::All && part.delta.omits_transient {
+            self.was_shortchanged = true;
+            return applied == Applied::Forward;
+        }
+        let is_early =
+            part.delta.generation == held.generation && part.delta.from > held.max_version;
+        if applied == Applied::Gap || is_early {
             return self.keep(&cx.config, part, arrived);
         }
         self.apply_buffered(cx, source, owner);
-        let reached = progress(&cx.members, owner).max_version;
+        let reached = self.scope.progress(&cx.members, owner).max_version;
         self.wanted.retain(|wanted| {
             let is_done = wanted.owner == owner && reached >= wanted.goal.max(wanted.announced);
             !is_done
@@ -242,13 +285,16 @@ impl EntriesTransfer {
     }
 
     /// Updates the goal for a map from the owner's version in a delta.
-    fn follow_owner(&mut self, owner: PeerAddr, delta: Delta) {
+    fn follow_owner(&mut self, members: &Members, owner: PeerAddr, delta: Delta) {
         let Some(wanted) = self.wanted.iter_mut().find(|wanted| wanted.owner == owner) else {
             return;
         };
         wanted.goal = delta.owner_version;
         let first = wanted.first.get_or_insert(delta);
-        if is_outpaced(first, &delta) {
+        // Transient entries aren't overwritten, and a second transfer takes care of the others.
+        let is_overtaken = self.scope == Scope::All
+            && members.get(owner).is_some_and(|member| member.map().has_transient());
+        if is_outpaced(first, &delta) && !is_overtaken {
             self.is_outpaced = true;
         }
     }
@@ -279,16 +325,12 @@ impl EntriesTransfer {
     }
 
     fn next_buffered(&mut self, members: &Members, owner: PeerAddr) -> Option<Buffered> {
-        let held = progress(members, owner);
+        let held = self.scope.progress(members, owner);
         let is_next =
             |next: &Buffered| next.owner == owner && next.delta.from <= held.start_for(&next.delta);
         let index = self.buffer.iter().position(is_next)?;
         Some(self.buffer.swap_remove(index))
     }
-}
-
-fn progress(members: &Members, owner: PeerAddr) -> Progress {
-    members.get(owner).map_or(Progress::default(), |member| member.progress())
 }
 
 /// Whether a delta shows that its map changes faster than it arrives. `first` is the first delta of
@@ -312,7 +354,7 @@ mod tests {
         let cx = &mut Context::with_peers(1);
         let owner = cx.members.alive()[0];
         let path = cx.path_to(owner);
-        let mut transfer = EntriesTransfer::new(vec![(owner, 9)], true);
+        let mut transfer = EntriesTransfer::new(vec![(owner, 9)], Scope::All, true);
         let mut put = |value, offset| {
             let fragment = Fragment { id: 1, sequence: 0, end: End::No };
             let piece = Piece { fragment, value, version: 0, ttl: None, offset, bytes: b"junk" };
@@ -333,10 +375,15 @@ mod tests {
         let cx = &mut Context::with_peers(1);
         let owner = cx.members.alive()[0];
         let path = cx.path_to(owner);
-        let mut transfer = EntriesTransfer::new(vec![(owner, 9)], true);
+        let mut transfer = EntriesTransfer::new(vec![(owner, 9)], Scope::All, true);
         for from in (10..9_000).step_by(10) {
-            let delta =
-                Delta { generation: 1, from, to: from + 1, gc_version: 0, owner_version: 9_000 };
+            let delta = Delta {
+                generation: 1,
+                from,
+                to: from + 1,
+                owner_version: 9_000,
+                ..Delta::default()
+            };
             let part = OwnerDelta { owner, delta, entries: Entries::new(&[], from) };
             transfer.put(cx, &path, &part, cx.now);
         }

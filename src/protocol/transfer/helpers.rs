@@ -4,30 +4,19 @@
 //! picks a few helpers, from its own zone if possible, and sends its requests to them in turn. It
 //! sticks with those few because the first request to an address costs an extra round trip.
 
-use std::time::Duration;
-
 use fastrand::Rng;
 
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
-use crate::protocol::path::Path;
+use crate::protocol::path::{Path, is_much_longer};
 use crate::protocol::state::Members;
 use crate::protocol::wire::{DigestMessage, Message};
 
 const HELPERS: usize = 5;
-/// A helper is skipped if it takes more than twice as long as the fastest, plus this margin.
-const MARGIN: Duration = Duration::from_millis(10);
-
-#[derive(Debug)]
-struct Helper {
-    peer: PeerAddr,
-    /// Its shortest time from a request to the end of the answer, or to the timeout.
-    response_time: Option<Duration>,
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Helpers {
-    helpers: Vec<Helper>,
+    helpers: Vec<PeerAddr>,
     turn: usize,
     /// The number of live peers when the helpers were picked.
     drawn_among: usize,
@@ -35,42 +24,26 @@ pub(super) struct Helpers {
 
 impl Helpers {
     /// The helper that gets the next request. `announcer` is known to have the data.
-    pub(super) fn next(
-        &mut self,
-        members: &Members,
-        rng: &mut Rng,
-        announcer: PeerAddr,
-    ) -> Option<PeerAddr> {
-        self.helpers.retain(|helper| members.is_alive(helper.peer));
-        if self.helpers.is_empty() || members.alive().len() != self.drawn_among {
-            self.draw(members, rng, announcer);
+    pub(super) fn next(&mut self, cx: &mut Context, announcer: PeerAddr) -> Option<PeerAddr> {
+        self.helpers.retain(|helper| cx.members.is_alive(*helper));
+        if self.helpers.is_empty() || cx.members.alive().len() != self.drawn_among {
+            self.draw(&cx.members, &mut cx.rng, announcer);
         }
-        let fastest =
-            self.helpers.iter().filter_map(|helper| helper.response_time).min().unwrap_or_default();
+        let round_trip = |helper: &PeerAddr| cx.estimate(*helper).current();
+        let fastest = self.helpers.iter().filter_map(round_trip).min().unwrap_or_default();
         // A helper that hasn't been measured yet gets its chance.
-        let mut fast = self
-            .helpers
-            .iter()
-            .filter(|helper| helper.response_time.is_none_or(|time| time <= fastest * 2 + MARGIN));
-        let count = fast.clone().count();
-        if count == 0 {
-            return None;
-        }
-        let chosen = fast.nth(self.turn % count);
+        let is_fast = |helper: &&PeerAddr| {
+            let is_slow = round_trip(helper).is_some_and(|it| is_much_longer(it, fastest));
+            !is_slow && !cx.estimate(**helper).is_silent()
+        };
+        let mut fast = self.helpers.iter().filter(is_fast);
         self.turn += 1;
-        chosen.map(|helper| helper.peer)
-    }
-
-    /// Notes how long a request to a member took.
-    pub(super) fn measured(&mut self, peer: PeerAddr, time: Duration) {
-        if let Some(helper) = self.helpers.iter_mut().find(|helper| helper.peer == peer) {
-            helper.response_time = Some(helper.response_time.map_or(time, |old| old.min(time)));
-        }
+        fast.nth((self.turn - 1).checked_rem(fast.clone().count())?).copied()
     }
 
     /// Stops asking a member that doesn't answer, or doesn't have the state itself.
     pub(super) fn remove(&mut self, peer: PeerAddr) {
-        self.helpers.retain(|helper| helper.peer != peer);
+        self.helpers.retain(|helper| *helper != peer);
     }
 
     /// Tops up the list of helpers. The announcer comes first, so that a small state takes only one
@@ -80,13 +53,13 @@ impl Helpers {
         let mut candidates = members.alive().to_vec();
         if candidates.iter().any(|peer| members.is_near(*peer)) {
             candidates.retain(|peer| members.is_near(*peer));
-            self.helpers.retain(|helper| members.is_near(helper.peer));
+            self.helpers.retain(|helper| members.is_near(*helper));
         }
-        candidates.retain(|peer| self.helpers.iter().all(|helper| helper.peer != *peer));
+        candidates.retain(|peer| !self.helpers.contains(peer));
         while self.helpers.len() < HELPERS && !candidates.is_empty() {
             let announcing = candidates.iter().position(|peer| *peer == announcer);
             let index = announcing.unwrap_or_else(|| rng.usize(..candidates.len()));
-            self.helpers.push(Helper { peer: candidates.swap_remove(index), response_time: None });
+            self.helpers.push(candidates.swap_remove(index));
         }
     }
 }

@@ -1,56 +1,60 @@
 //! Transfers: a node fetches the entries and large values that rumors do not carry.
 //!
-//! The receiver sets the pace by limiting the number of datagrams in flight. When there is more to
-//! fetch than that allows, owners take turns, but a transfer that has started is allowed to finish.
+//! This is the receiver's half of Scuttlebutt (van Renesse et al. 2008), and `serve` is the other.
+//! The receiver sets the pace: it asks for no more than the path to the server has room for. When
+//! there is more to fetch than that, the transfers take turns.
 
 mod assembly;
-mod budget;
 mod entries;
 mod helpers;
-mod pages;
-mod server;
-mod snapshots;
+mod requests;
+mod servers;
 mod value;
-mod window;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::config::Limits;
 use crate::instant::Instant;
-use crate::member::{MemberState, PeerAddr};
+use crate::member::PeerAddr;
 use crate::protocol::context::Context;
-use crate::protocol::departures::{COUNT_KEY, RETENTION};
-use crate::protocol::path::{Path, RoundTrip, Sender};
-use crate::protocol::state::{Member, Members, Progress};
+use crate::protocol::maps;
+use crate::protocol::path::{Path, Sender};
+use crate::protocol::state::{Awaited, Map, Member, Members, Progress, is_transient};
 use crate::protocol::wire::{
     AnswerLimit, DIGEST_BYTES, DeltaMessage, End, Piece, UPDATE_DATAGRAMS,
 };
 use crate::stats::Refusal;
-use crate::value::{Key, MESSAGE_PREFIX};
+use crate::value::Key;
 
 pub(super) use assembly::Assembly;
-use entries::EntriesTransfer;
+use entries::{EntriesTransfer, Scope};
 use helpers::Helpers;
-pub(super) use server::Server;
-use value::{Name, ValueTransfer};
-use window::MIN_WINDOW;
-pub(super) use window::{FIRST_WINDOW, Window};
+pub(super) use requests::Requests;
+pub(super) use value::Name;
+use value::ValueTransfer;
 
 /// The maximum number of concurrent transfers of each kind.
 const MAX_TRANSFERS: usize = 64;
 /// The transfer of a value begins once this many more datagrams may be in flight.
-const ROOM_TO_BEGIN: usize = MIN_WINDOW / 2;
+const ROOM_TO_BEGIN: usize = 2;
 /// A node counts as behind while the data it receives has been missing for longer than this, plus
-/// four round trips.
+/// four round trips. Lasting entries wait this long for transient ones.
 const BEHIND_AFTER: Duration = Duration::from_secs(1);
-/// Messages expire, so this many bytes of them may go ahead of each of their owner's other values.
-const MESSAGE_LEAD: usize = 256 << 10;
+/// This many bytes of transient values may go ahead of each of their owner's other values.
+const TRANSIENT_LEAD: usize = 256 << 10;
 
 #[derive(Debug)]
 enum Target {
     Entries(EntriesTransfer),
     Value(ValueTransfer),
+}
+
+impl Target {
+    /// Whether it asks for whatever its server has, rather than for something that was announced.
+    fn is_question(&self) -> bool {
+        matches!(self, Target::Entries(entries) if entries.is_open_ended())
+    }
 }
 
 /// The part of `limits.transfer_datagrams` that a request may use. Entries and values may each use
@@ -70,9 +74,11 @@ struct Transfer {
     server: Path,
     /// The member that announced the data, as long as requests go to helpers instead.
     announcer: Option<Path>,
-    window: Window,
+    requests: Requests,
     /// When the data was found to be missing.
     since: Instant,
+    /// When the lasting entries were last sent ahead, or `since` if they never were.
+    overtaken: Instant,
 }
 
 /// What a running transfer needs next.
@@ -88,6 +94,11 @@ enum Step {
 }
 
 impl Transfer {
+    fn new(target: Target, server: Path, since: Instant) -> Self {
+        let requests = Requests::default();
+        Transfer { target, server, announcer: None, requests, since, overtaken: since }
+    }
+
     /// The name of the value, or `None` for a transfer of entries.
     fn name(&self) -> Option<&Name> {
         match &self.target {
@@ -103,30 +114,36 @@ impl Transfer {
     /// Acts on the last answer, storing a finished value or giving up on maps that the server can't
     /// complete, and decides what to do next.
     fn review(&mut self, cx: &mut Context) -> Step {
+        let Some(deadline) = self.requests.deadline() else {
+            return if self.is_finished(cx) { Step::End } else { Step::Wait };
+        };
         let asks_helper = self.asks_helper();
-        let is_helper_exhausted = asks_helper && self.window.has_no_more();
-        let is_due = self.window.deadline() <= cx.now || is_helper_exhausted;
-        match &mut self.target {
-            Target::Entries(entries) => {
-                let is_server_exhausted = self.window.is_complete() && !asks_helper;
-                if is_server_exhausted {
-                    entries.retain(|owner| {
-                        is_worth_asking(&cx.members, owner, &self.server, &self.window)
-                    });
-                }
-                let Some(owner) = entries.owners().next() else { return Step::End };
-                if is_server_exhausted {
-                    return Step::AskOwner(cx.path_to(owner));
-                }
-            }
-            Target::Value(value) => {
-                let may_finish = is_due || value.complete_version().is_some();
-                if may_finish && value.finish(cx, self.server.to) {
-                    return Step::End;
-                }
+        let is_due = deadline <= cx.now || (asks_helper && self.requests.has_no_more());
+        if let Target::Entries(entries) = &mut self.target {
+            let was_shortchanged = entries.was_shortchanged();
+            let has_no_more = self.requests.is_complete() || (is_due && was_shortchanged);
+            if has_no_more && !asks_helper {
+                let is_stand_in = |owner| was_shortchanged || self.requests.has_asked(owner);
+                entries.retain(|owner| {
+                    servers::is_worth_asking(&cx.members, owner, &self.server, is_stand_in(owner))
+                });
+                return self.owner().map_or(Step::End, |owner| Step::AskOwner(cx.path_to(owner)));
             }
         }
+        let has_whole_value =
+            matches!(&self.target, Target::Value(value) if value.complete_version().is_some());
+        if (is_due || has_whole_value || !self.is_value()) && self.is_finished(cx) {
+            return Step::End;
+        }
         if is_due { Step::Request } else { Step::Wait }
+    }
+
+    /// Stores a value that is complete, and returns whether there is nothing left to fetch.
+    fn is_finished(&mut self, cx: &mut Context) -> bool {
+        match &mut self.target {
+            Target::Entries(entries) => entries.owners().next().is_none(),
+            Target::Value(value) => value.finish(cx, self.server.to),
+        }
     }
 
     /// Whether the last request went to a helper other than the announcer.
@@ -139,7 +156,13 @@ impl Transfer {
     }
 
     fn share(&self) -> Share {
-        if self.is_value() { Share::Values } else { Share::Entries }
+        if self.is_value() {
+            Share::Values
+        } else if self.requests.is_first() {
+            Share::FirstEntries
+        } else {
+            Share::Entries
+        }
     }
 
     /// The owner of the value, or of the first map.
@@ -158,9 +181,11 @@ impl Transfer {
         }
     }
 
-    fn has_entries_of(&self, owner: PeerAddr) -> bool {
+    fn has_entries_of(&self, owner: PeerAddr, scope: Scope) -> bool {
         match &self.target {
-            Target::Entries(entries) => entries.owners().any(|other| other == owner),
+            Target::Entries(entries) => {
+                entries.scope() == scope && entries.owners().any(|other| other == owner)
+            }
             Target::Value(_) => false,
         }
     }
@@ -186,25 +211,53 @@ impl MissingEntries {
 /// A map with large values that have not arrived.
 #[derive(Debug)]
 struct MissingValues {
+    /// The member that announced the latest of them first. It knew of that one before this node
+    /// did, so following the sources never leads in a circle, and their promises can be relied on.
     source: Path,
     /// The key that was requested last. Keys take turns too.
     last: Key,
-    /// The bytes of messages that have been requested since then.
+    /// The bytes of transient values that have been requested since then.
     lead: usize,
     /// When values started waiting to be requested.
     since: Option<Instant>,
 }
 
+impl MissingValues {
+    /// Chooses the next value to fetch. Transient values go first, oldest first, unless they would
+    /// expire before their `arrival`.
+    fn next<'a>(
+        &mut self,
+        map: &'a Map,
+        arrival: &dyn Fn(&Awaited) -> Instant,
+        is_running: &dyn Fn(&Key) -> bool,
+    ) -> Option<(&'a Key, &'a Awaited)> {
+        let transient = map.awaited_transient(Instant::ZERO).filter(|(key, awaited)| {
+            awaited.entry.deadline > Some(arrival(awaited)) && !is_running(key)
+        });
+        let oldest = transient.min_by_key(|(_, awaited)| awaited.entry.version);
+        let is_lasting = |(key, _): &(&Key, _)| !is_transient(key) && !is_running(key);
+        let lasting = || map.awaited_after(&self.last).find(is_lasting);
+        let (key, awaited) =
+            oldest.filter(|_| self.lead < TRANSIENT_LEAD).or_else(lasting).or(oldest)?;
+        if is_transient(key) {
+            self.lead = self.lead.saturating_add(awaited.entry.value_id().size);
+        } else {
+            self.last = key.clone();
+            self.lead = 0;
+        }
+        Some((key, awaited))
+    }
+}
+
 /// All transfers to this node.
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
+    /// In the order of their last requests. Those without a pending one are waiting for room.
     running: Vec<Transfer>,
     entries: BTreeMap<PeerAddr, MissingEntries>,
     values: BTreeMap<PeerAddr, MissingValues>,
     /// The owners in `values` that are waiting for their next turn.
     turns: VecDeque<PeerAddr>,
-    /// The window size that the last transfer reached.
-    last_window: Option<usize>,
     /// Whether anything has happened that may allow a new transfer to start.
     has_changed: bool,
     behind_until: Instant,
@@ -212,8 +265,6 @@ pub(super) struct Transfers {
     interrupted: Instant,
     /// `Some` while this node is joining.
     helpers: Option<Helpers>,
-    /// Messages that expire by this time were published before this node had joined.
-    old_messages_until: Instant,
 }
 
 impl Transfers {
@@ -226,9 +277,10 @@ impl Transfers {
         source: Path,
         is_recent: bool,
     ) {
-        if !lacks(&cx.members, owner, &progress) {
+        if !lacks(cx, owner, &progress) {
             return;
         }
+        let source = servers::nearest(cx, source, owner);
         let new = MissingEntries { source, progress, is_recent, since: cx.now };
         let missing = self.entries.entry(owner).or_insert(new);
         if !progress.is_behind(&missing.progress) {
@@ -256,20 +308,26 @@ impl Transfers {
         self.has_changed = true;
     }
 
-    /// Retries abandoned value transfers. If the owner is gone, that is only worthwhile for
-    /// messages, which other members may have.
+    /// Retries abandoned transfers of values and transient entries. If the owner is gone, that is
+    /// only worthwhile for what is transient, because that will never be written again.
     pub(super) fn handle_interval(&mut self, cx: &mut Context) {
         let now = cx.now;
-        let lacks_messages = |member: &Member| member.map().awaited_messages(now).next().is_some();
         for owner in cx.members.awaiting().collect::<Vec<_>>() {
-            if cx.members.is_alive(owner) {
-                if !self.values.contains_key(&owner) {
-                    self.fetch_values(now, owner, cx.path_to(owner));
-                }
-            } else if cx.members.get(owner).is_some_and(lacks_messages)
-                && let Some(server) = random_server(cx)
-            {
-                self.fetch_values(now, owner, server);
+            maps::change_copy(cx, owner, |copy, _| copy.give_up_on_expired(now));
+            let is_alive = cx.members.is_alive(owner);
+            let source = if is_alive { Some(cx.path_to(owner)) } else { servers::random(cx) };
+            let (Some(source), Some(member)) = (source, cx.members.get(owner)) else { continue };
+            let lacks_values = if is_alive {
+                !self.values.contains_key(&owner)
+            } else {
+                member.map().awaited_transient(now).next().is_some()
+            };
+            if lacks_values {
+                self.fetch_values(now, owner, source);
+            }
+            if !self.is_fetching(owner, Scope::All) {
+                let is_recent = true;
+                self.fetch_entries(cx, owner, member.progress(), source, is_recent);
             }
         }
     }
@@ -277,6 +335,13 @@ impl Transfers {
     /// Whether data has been missing for longer than a transfer should take.
     pub(super) fn is_behind(&self, now: Instant) -> bool {
         now < self.behind_until
+    }
+
+    /// Whether that includes data from this owner's map.
+    pub(super) fn is_behind_on(&self, now: Instant, owner: PeerAddr) -> bool {
+        let is_late = |transfer: &Transfer| now - transfer.since > BEHIND_AFTER * 3;
+        self.is_behind(now)
+            && self.running.iter().any(|it| is_late(it) && it.owner() == Some(owner))
     }
 
     /// Whether entries that were already missing at `time` are still being fetched.
@@ -287,7 +352,10 @@ impl Transfers {
 
     /// Whether a snapshot of this map is on its way.
     pub(super) fn is_fetching_snapshot(&self, owner: PeerAddr) -> bool {
-        self.running.iter().any(|transfer| transfer.is_outpaced() && transfer.has_entries_of(owner))
+        let mut snapshots = self.running.iter().filter(|transfer| transfer.is_outpaced());
+        snapshots.any(|it| {
+            it.has_entries_of(owner, Scope::All) || it.has_entries_of(owner, Scope::Lasting)
+        })
     }
 
     /// The number of maps with missing entries or values.
@@ -301,7 +369,7 @@ impl Transfers {
     pub(super) fn resume(&mut self, now: Instant) {
         self.interrupted = now;
         for transfer in &mut self.running {
-            transfer.window.cancel_requests();
+            transfer.requests.cancel();
         }
     }
 
@@ -314,17 +382,14 @@ impl Transfers {
         let fragment = &message.fragment;
         let index = self.find(fragment.id)?;
         if fragment.end == End::Queued {
-            let window = &mut self.running[index].window;
-            measure_round_trip(cx, window, fragment.id);
-            window.queued(cx.now, &cx.round_trip, fragment.id);
+            self.running[index].requests.queued(cx, fragment.id);
             return Ok(());
         }
-        self.note_lateness(cx.now, &cx.round_trip, &cx.members, index);
-        let Transfer { target, server, window, .. } = &mut self.running[index];
+        self.note_lateness(cx, index);
+        let Transfer { target, server, requests, .. } = &mut self.running[index];
         let Target::Entries(entries) = target else { return Err(Refusal::Unsolicited) };
         let is_useful = entries.put_all(cx, server, message.deltas(sender.generation), cx.now);
-        measure_round_trip(cx, window, fragment.id);
-        window.arrived(cx.now, &cx.round_trip, fragment, sender.size, is_useful);
+        requests.arrived(cx, fragment, sender.size, is_useful);
         Ok(())
     }
 
@@ -338,24 +403,22 @@ impl Transfers {
         let index = self.find(fragment.id)?;
         if piece.bytes.is_empty() {
             let transfer = &mut self.running[index];
-            measure_round_trip(cx, &mut transfer.window, fragment.id);
-            if transfer.asks_helper() {
-                // Even a promise is no good, because the helper may be joining too, and waiting for
-                // this node.
-                transfer.window.rejected(fragment.id);
+            let source = transfer.owner().and_then(|owner| self.values.get(&owner));
+            if source.is_none_or(|missing| missing.source.to != transfer.server.to) {
+                // Even a promise is no good, because that member may be waiting for this node.
+                transfer.requests.rejected(cx, fragment.id);
             } else {
-                transfer.window.refused(cx.now, &cx.round_trip, fragment);
+                transfer.requests.refused(cx, fragment);
             }
             return Ok(());
         }
-        self.note_lateness(cx.now, &cx.round_trip, &cx.members, index);
-        let Transfer { target, server, window, .. } = &mut self.running[index];
+        self.note_lateness(cx, index);
+        let Transfer { target, server, requests, .. } = &mut self.running[index];
         let is_useful = match target {
             Target::Entries(entries) => entries.put_piece(cx, server, piece, sender.generation)?,
             Target::Value(value) => value.put(cx.now, &cx.config.limits, piece),
         };
-        measure_round_trip(cx, window, fragment.id);
-        window.arrived(cx.now, &cx.round_trip, fragment, sender.size, is_useful);
+        requests.arrived(cx, fragment, sender.size, is_useful);
         Ok(())
     }
 
@@ -367,63 +430,54 @@ impl Transfers {
         id: u32,
     ) -> Result<(), Refusal> {
         let index = self.find(id)?;
-        let mut transfer = self.running.swap_remove(index);
-        measure_round_trip(cx, &mut transfer.window, id);
-        transfer.window.rejected(id);
-        transfer.window.cancel_server_of(id);
+        let mut transfer = self.running.remove(index);
+        transfer.requests.rejected(cx, id);
+        transfer.requests.cancel_server_of(id);
         self.go_on(cx, transfer, Some(cx.source(sender)));
         Ok(())
     }
 
-    /// Whether a value is on its way from anyone but `requester`. Two members that promised it to
-    /// each other would both wait in vain.
-    fn can_promise(&self, name: &Name, requester: &Path) -> bool {
-        self.running.iter().any(|it| it.name() == Some(name) && it.server.to != requester.to)
+    /// Whether a value is going to be fetched from anyone but `requester`.
+    pub(super) fn can_promise(&self, members: &Members, name: &Name, requester: &Path) -> bool {
+        let member = members.of_generation(name.owner, name.generation);
+        member.is_some_and(|member| member.map().awaits(&name.key).is_some())
+            && self.values.get(&name.owner).is_some_and(|missing| missing.source.to != requester.to)
     }
 
     /// The index of the running transfer that made this request.
     fn find(&self, id: u32) -> Result<usize, Refusal> {
-        let index = self.running.iter().position(|transfer| transfer.window.has_request(id));
+        let index = self.running.iter().position(|transfer| transfer.requests.has_request(id));
         index.ok_or(Refusal::Unsolicited)
     }
 
     /// Marks this node as behind if the data that is arriving for a transfer is long overdue.
-    fn note_lateness(
-        &mut self,
-        now: Instant,
-        round_trip: &RoundTrip,
-        members: &Members,
-        index: usize,
-    ) {
+    fn note_lateness(&mut self, cx: &Context, index: usize) {
         let transfer = &self.running[index];
-        let waited = now - transfer.since.max(self.interrupted);
-        let is_late = waited > BEHIND_AFTER + round_trip.mean() * 4;
-        if is_late && !self.is_part_of_join(members, transfer) {
-            self.behind_until = now + BEHIND_AFTER / 2;
+        let round_trip = cx.estimate(transfer.server.peer()).base();
+        let waited = cx.now - transfer.since.max(self.interrupted);
+        if waited > BEHIND_AFTER + round_trip * 4 && !self.is_part_of_join(&cx.members, transfer) {
+            // The next answer may take a round trip.
+            self.behind_until = cx.now + BEHIND_AFTER / 2 + round_trip;
         }
     }
 
     /// Whether this node or the owner is joining. A large state takes a while to fetch, but that is
     /// not overload, because it needs only one copy of each map.
     fn is_part_of_join(&self, members: &Members, transfer: &Transfer) -> bool {
-        // The join doesn't wait for old messages, so they may arrive after it.
-        let message = transfer.name().filter(|name| name.key.starts_with(MESSAGE_PREFIX));
-        let deadline =
-            message.and_then(|it| members.get(it.owner)?.map().awaits(&it.key)?.entry.deadline);
-        let is_old_message = deadline.is_some_and(|it| it <= self.old_messages_until);
-        self.helpers.is_some() || transfer.is_for_arrival(members) || is_old_message
+        self.helpers.is_some() || transfer.is_for_arrival(members)
+    }
+
+    fn is_fetching(&self, owner: PeerAddr, scope: Scope) -> bool {
+        self.running.iter().any(|transfer| transfer.has_entries_of(owner, scope))
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.running.iter().map(|transfer| transfer.window.deadline()).min()
+        self.running.iter().filter_map(|transfer| transfer.requests.deadline()).min()
     }
 
     /// Continues transfers whose answers are finished or overdue, and starts new ones. Set
     /// `is_joining` while this node is fetching a cluster's state.
     pub(super) fn flush(&mut self, cx: &mut Context, is_joining: bool) {
-        if !cx.has_joined {
-            self.old_messages_until = cx.now + RETENTION;
-        }
         if !is_joining {
             self.helpers = None;
         } else if self.helpers.is_none() {
@@ -432,6 +486,9 @@ impl Transfers {
         // Backward, because a transfer that continues moves to the end of the list.
         for index in (0..self.running.len()).rev() {
             self.advance(cx, index);
+        }
+        for index in 0..self.running.len() {
+            self.request_if_room(cx, index);
         }
         if std::mem::take(&mut self.has_changed) {
             self.begin_entries(cx);
@@ -443,18 +500,17 @@ impl Transfers {
         match self.running[index].review(cx) {
             Step::Wait => {}
             Step::Request => {
-                let transfer = self.running.swap_remove(index);
+                let transfer = self.running.remove(index);
                 self.go_on(cx, transfer, None);
             }
             Step::AskOwner(owner) => {
-                let mut transfer = self.running.swap_remove(index);
+                let mut transfer = self.running.remove(index);
                 transfer.announcer = None;
                 self.go_on(cx, transfer, Some(owner));
             }
             Step::End => {
-                let mut transfer = self.running.swap_remove(index);
+                let mut transfer = self.running.remove(index);
                 self.end_request(cx, &mut transfer);
-                self.last_window = Some(transfer.window.size());
                 if let Some(name) = transfer.name() {
                     self.queue(name.owner);
                 }
@@ -465,19 +521,17 @@ impl Transfers {
     /// Learns from the last request of a transfer. Returns whether another one is worth trying.
     fn end_request(&mut self, cx: &mut Context, transfer: &mut Transfer) -> bool {
         self.has_changed = true;
-        if let Some(helpers) = &mut self.helpers {
-            helpers.measured(transfer.server.to.into(), cx.now - transfer.window.requested());
-        }
-        if transfer.window.has_timed_out() {
+        let requests = &mut transfer.requests;
+        if requests.is_pending() && requests.has_timed_out() {
             cx.stats.retries += 1;
         }
-        if transfer.window.is_server_silent() {
+        if requests.has_failed() && requests.is_unanswered() {
             self.interrupted = cx.now;
         }
-        transfer.window.adapt(&cx.round_trip, &cx.config.limits)
+        requests.end(cx)
     }
 
-    /// Requests whatever a transfer is still missing, switching to `server` if one is given.
+    /// Lines a transfer up for its next request, switching to `server` if one is given.
     fn go_on(&mut self, cx: &mut Context, mut transfer: Transfer, server: Option<Path>) {
         let is_worth_trying = self.end_request(cx, &mut transfer);
         if !is_worth_trying {
@@ -489,69 +543,115 @@ impl Transfers {
         if let Some(server) = server.or_else(|| self.next_server(cx, &mut transfer)) {
             transfer.server = server;
         }
-        let mut free = self.free(&cx.config.limits, transfer.share());
-        if transfer.is_value() && transfer.window.is_postponed() {
-            // One member with a small send budget must not hold up everyone else's values.
-            free = free.saturating_sub(ROOM_TO_BEGIN);
+        let overtaking = self.overtake_if_late(cx, &mut transfer);
+        self.running.push(transfer);
+        self.running.extend(overtaking);
+    }
+
+    /// A second transfer for the lasting entries, if the first one is taking long. Entries
+    /// arrive in order, so they could otherwise wait behind transient ones until their TTLs end.
+    fn overtake_if_late(&self, cx: &Context, transfer: &mut Transfer) -> Option<Transfer> {
+        let Target::Entries(entries) = &transfer.target else { return None };
+        if cx.now - transfer.overtaken < BEHIND_AFTER {
+            return None;
         }
-        self.request(cx, transfer, free);
+        transfer.overtaken = cx.now;
+        let is_held_up = |owner: &PeerAddr| {
+            entries.scope() == Scope::All
+                && cx.members.get(*owner).is_some_and(|member| member.map().has_transient())
+                && !self.is_fetching(*owner, Scope::Lasting)
+        };
+        let owners: Vec<_> = entries.owners().filter(is_held_up).map(|it| (it, u64::MAX)).collect();
+        if owners.is_empty() {
+            return None;
+        }
+        let is_recent = false;
+        let target = Target::Entries(EntriesTransfer::new(owners, Scope::Lasting, is_recent));
+        Some(Transfer::new(target, transfer.server, cx.now))
     }
 
     /// The server for the next request, if it should change.
     fn next_server(&mut self, cx: &mut Context, transfer: &mut Transfer) -> Option<Path> {
-        let Some(announcer) = transfer.announcer else { return other_server(cx, transfer) };
-        let window = &transfer.window;
-        let should_ask_announcer = window.failures().is_some() || window.has_no_more();
+        let requests = &transfer.requests;
+        if let Some(Name { owner, .. }) = transfer.name()
+            && let Some(MissingValues { source, .. }) = self.values.get(owner)
+        {
+            // A member that is busy, or waiting itself, is no better than the source.
+            let is_elsewhere = source.to != transfer.server.to;
+            if requests.is_promised() || (requests.is_queued() && is_elsewhere) {
+                return Some(servers::nearest(cx, *source, *owner));
+            }
+        }
+        let Some(announcer) = transfer.announcer else {
+            // Only the current server has the snapshot.
+            let may_move = !transfer.is_outpaced();
+            return servers::other(cx, &transfer.server, transfer.owner()?, requests, may_move);
+        };
+        let should_ask_announcer = requests.failures().is_some() || requests.has_no_more();
         if should_ask_announcer {
-            if window.has_failed()
+            if requests.has_failed()
                 && let Some(helpers) = &mut self.helpers
             {
-                helpers.remove(transfer.server.to.into());
+                helpers.remove(transfer.server.peer());
             }
             transfer.announcer = None;
             return Some(announcer);
         }
         if transfer.is_outpaced() {
-            // Only the current server has the snapshot.
             return None;
         }
-        let helpers = self.helpers.as_mut()?;
-        let helper = helpers.next(&cx.members, &mut cx.rng, announcer.to.into())?;
+        let helper = self.helpers.as_mut()?.next(cx, announcer.peer())?;
         helpers::path_without_delay(cx, helper)
     }
 
-    /// Requests at most `free` datagrams, or the smallest useful number if that is more.
-    fn request(&mut self, cx: &mut Context, mut transfer: Transfer, free: usize) {
+    /// Sends the next request of a transfer that is waiting, if the path has room for it.
+    fn request_if_room(&mut self, cx: &mut Context, index: usize) {
+        let transfer = &self.running[index];
+        if transfer.requests.is_pending() {
+            return;
+        }
+        let peer = transfer.server.peer();
+        let room = Requests::room(cx, peer);
+        // The answer to a question is usually a single datagram, which isn't worth a turn.
+        if room == 0 && !(transfer.requests.is_first() && transfer.target.is_question()) {
+            return;
+        }
+        let mut free = self.free(&cx.config.limits, transfer.share());
+        if transfer.is_value() && transfer.requests.is_postponed() {
+            // One member with a small send budget must not hold up everyone else's values.
+            free = free.saturating_sub(ROOM_TO_BEGIN);
+        }
+        let most = room.min(free);
         // Joining doesn't wait for the send budget.
-        let is_exempt = self.is_part_of_join(&cx.members, &transfer);
-        let Transfer { target, server, window, .. } = &mut transfer;
+        let is_exempt = self.is_part_of_join(&cx.members, transfer);
+        let Transfer { target, server, requests, .. } = &mut self.running[index];
         match target {
             Target::Entries(entries) => {
                 let needed = entries.needed(&cx.members, &cx.config.limits);
                 // The server's datagrams may be small, and it sends an update whole or not at all.
-                let most = needed.min(free).max(UPDATE_DATAGRAMS);
-                let (id, limit) = begin_request(cx, window, server.to.into(), most);
+                let (id, limit) = requests.begin(cx, peer, needed.min(most).max(UPDATE_DATAGRAMS));
                 entries.request(cx, server, id, AnswerLimit { is_exempt, ..limit });
             }
             Target::Value(value) => match value.complete_version() {
                 None => {
-                    let most = value.needed(cx.room()).min(free.max(1));
-                    let (id, limit) = begin_request(cx, window, server.to.into(), most);
+                    let (id, limit) =
+                        requests.begin(cx, peer, value.needed(cx.room()).min(most).max(1));
                     value.request(cx, server, id, AnswerLimit { is_exempt, ..limit });
                 }
                 // The value is waiting for its entry, which usually comes with the next rumor.
                 Some(max_version) => {
-                    if window.has_failed() {
+                    let has_waited = requests.has_failed();
+                    requests.wait_for_data(cx, peer);
+                    if has_waited {
                         let Name { owner, generation, .. } = value.name;
                         let progress = Progress { generation, max_version, gc_version: 0 };
+                        let source = *server;
                         let is_recent = true;
-                        self.fetch_entries(cx, owner, progress, *server, is_recent);
+                        self.fetch_entries(cx, owner, progress, source, is_recent);
                     }
-                    window.wait_for_data(cx.now, &cx.round_trip);
                 }
             },
         }
-        self.running.push(transfer);
     }
 
     /// The number of further datagrams that may be in flight.
@@ -559,84 +659,66 @@ impl Transfers {
         let limit = limits.transfer_datagrams;
         let is_value = share == Share::Values;
         let same_kind = self.running.iter().filter(|transfer| transfer.is_value() == is_value);
-        if same_kind.clone().count() >= MAX_TRANSFERS {
-            return 0;
-        }
         let reserved = if share == Share::FirstEntries { limit / 8 } else { limit / 4 };
         let free_in_total = limit.saturating_sub(in_flight(self.running.iter()));
         let free_in_share = (limit - reserved).saturating_sub(in_flight(same_kind));
         free_in_total.min(free_in_share)
     }
 
-    fn first_window(&self) -> usize {
-        self.last_window.map_or(FIRST_WINDOW, |size| size.min(FIRST_WINDOW))
+    /// Whether another transfer may begin.
+    fn may_begin(&self, limits: &Limits, share: Share) -> bool {
+        let is_value = share == Share::Values;
+        let same_kind = self.running.iter().filter(|transfer| transfer.is_value() == is_value);
+        let needed = if is_value { ROOM_TO_BEGIN } else { 1 };
+        same_kind.count() < MAX_TRANSFERS && self.free(limits, share) >= needed
     }
 
     /// Begins a transfer of data that `source` has announced.
     fn begin(&mut self, cx: &mut Context, target: Target, source: Path, since: Instant) {
-        let share = match target {
-            Target::Entries(_) => Share::FirstEntries,
-            Target::Value(_) => Share::Values,
-        };
         // Only the source can tell whether it has anything more, and usually it doesn't.
-        let is_question = matches!(&target, Target::Entries(entries) if entries.is_open_ended());
-        let helper = match &mut self.helpers {
-            Some(helpers) if !is_question => {
-                helpers.next(&cx.members, &mut cx.rng, source.to.into())
-            }
-            _ => None,
-        };
+        let helpers = self.helpers.as_mut().filter(|_| !target.is_question());
+        let helper = helpers.and_then(|helpers| helpers.next(cx, source.peer()));
         // A token may have arrived since the announcement.
-        let source = if source.echo.is_some() { source } else { cx.path_to(source.to.into()) };
-        let window = match target {
-            Target::Entries(_) => Window::for_entries(self.first_window()),
-            Target::Value(_) => Window::new(self.first_window()),
-        };
-        let transfer = Transfer {
-            target,
-            server: helper.map_or(source, |helper| cx.path_to(helper)),
-            announcer: self.helpers.is_some().then_some(source),
-            window,
-            since,
-        };
-        let free = self.free(&cx.config.limits, share);
-        self.request(cx, transfer, free);
+        let source = if source.echo.is_some() { source } else { cx.path_to(source.peer()) };
+        let server = helper.map_or(source, |helper| cx.path_to(helper));
+        let announcer = self.helpers.is_some().then_some(source);
+        self.running.push(Transfer { announcer, ..Transfer::new(target, server, since) });
+        self.request_if_room(cx, self.running.len() - 1);
     }
 
     /// Requests the map that has waited longest, along with other maps from the same source, for as
     /// long as there is capacity.
     fn begin_entries(&mut self, cx: &mut Context) {
-        while self.free(&cx.config.limits, Share::FirstEntries) > 0 {
-            let oldest = self.unrequested_entries().min_by_key(|(_, missing)| missing.since);
-            let Some((oldest_owner, &oldest)) = oldest else { return };
-            let mut owners: Vec<(PeerAddr, u64)> = self
-                .unrequested_entries()
-                .filter(|(owner, missing)| *owner >= oldest_owner && missing.is_like(&oldest))
-                .map(|(owner, missing)| (owner, missing.progress.max_version))
+        let scope = usual_scope(cx);
+        while self.may_begin(&cx.config.limits, Share::FirstEntries) {
+            // One transfer per source waits for room. The other maps can then share a request.
+            let waiting = self.running.iter().filter(|it| !it.is_value() && it.requests.is_first());
+            let waiting: Vec<_> = waiting.map(|it| it.announcer.unwrap_or(it.server).to).collect();
+            let all =
+                self.entries.iter().filter(|(_, missing)| !waiting.contains(&missing.source.to));
+            let unrequested = all.filter(|(owner, _)| !self.is_fetching(**owner, scope));
+            let oldest = unrequested.clone().min_by_key(|(_, missing)| missing.since);
+            let Some((&oldest_owner, &oldest)) = oldest else { return };
+            let mut owners: Vec<(PeerAddr, u64)> = unrequested
+                .filter(|(owner, missing)| **owner >= oldest_owner && missing.is_like(&oldest))
+                .map(|(owner, missing)| (*owner, missing.progress.max_version))
                 .take(cx.room() / DIGEST_BYTES)
                 .collect();
             // Rumors may have brought some of the entries while they were waiting.
             owners.retain(|(owner, _)| {
                 let missing = self.entries.remove(owner);
-                missing.is_some_and(|missing| lacks(&cx.members, *owner, &missing.progress))
+                missing.is_some_and(|missing| lacks(cx, *owner, &missing.progress))
             });
             if !owners.is_empty() {
-                let target = Target::Entries(EntriesTransfer::new(owners, oldest.is_recent));
+                let target = Target::Entries(EntriesTransfer::new(owners, scope, oldest.is_recent));
                 self.begin(cx, target, oldest.source, oldest.since);
             }
         }
     }
 
-    /// The maps with missing entries for which no transfer is running.
-    fn unrequested_entries(&self) -> impl Iterator<Item = (PeerAddr, &MissingEntries)> {
-        let is_running = |owner| self.running.iter().any(|transfer| transfer.has_entries_of(owner));
-        let all = self.entries.iter().map(|(owner, missing)| (*owner, missing));
-        all.filter(move |(owner, _)| !is_running(*owner))
-    }
-
     /// Requests one value per owner, round-robin.
     fn begin_values(&mut self, cx: &mut Context) {
-        while self.free(&cx.config.limits, Share::Values) >= ROOM_TO_BEGIN
+        while self.may_begin(&cx.config.limits, Share::Values)
             && let Some(owner) = self.turns.pop_front()
         {
             self.begin_next_value(cx, owner);
@@ -644,119 +726,45 @@ impl Transfers {
     }
 
     fn begin_next_value(&mut self, cx: &mut Context, owner: PeerAddr) {
-        // One owner's values share two windows, because they may all come over the same slow link.
-        let max_in_flight = 2 * self.first_window();
         let member = cx.members.get(owner).filter(|member| !member.map().has_all_values());
         let Some(member) = member else {
             self.values.remove(&owner);
             return;
         };
         let Some(missing) = self.values.get_mut(&owner) else { return };
-        let is_of_owner = |name: &Name| name.owner == owner;
-        let running =
-            self.running.iter().filter(|transfer| transfer.name().is_some_and(is_of_owner));
+        let running = self.running.iter().filter(|it| it.is_value() && it.owner() == Some(owner));
+        // The owner gets its next turn when one of these ends. It may not fill all the slots.
+        let has_one_waiting = running.clone().any(|transfer| !transfer.requests.is_pending());
+        if has_one_waiting || in_flight(running.clone()) >= cx.config.limits.transfer_datagrams / 2
+        {
+            return;
+        }
         let is_running =
             |key: &Key| running.clone().filter_map(Transfer::name).any(|name| name.key == *key);
-        let mut waiting =
-            member.map().awaited_after(&missing.last).filter(|(key, _)| !is_running(key));
-        let Some(first) = waiting.next() else {
+        let source = servers::nearest(cx, missing.source, owner);
+        let estimate = cx.estimate(source.peer());
+        // The server's copy of a transient value expires a little earlier than this node's, and the
+        // values that are under way share the path.
+        let margin = estimate.timeout(Duration::ZERO, 0) * 4;
+        let sharing = self.running.iter().filter(|it| it.is_value()).count() + 1;
+        let arrival = |awaited: &Awaited| {
+            cx.now + margin + estimate.time_for(awaited.entry.value_id().size * sharing)
+        };
+        let Some((key, awaited)) = missing.next(member.map(), &arrival, &is_running) else {
             missing.since = None;
             return;
         };
-        if in_flight(running.clone()) >= max_in_flight {
-            return;
-        }
-        let messages = member.map().awaited_messages(self.old_messages_until.max(cx.now));
-        let oldest =
-            messages.filter(|(key, _)| !is_running(key)).min_by_key(|(_, it)| it.entry.version);
-        let is_ordinary = |key: &Key| !key.starts_with(MESSAGE_PREFIX);
-        let ordinary = std::iter::once(first).chain(waiting).find(|(key, _)| is_ordinary(key));
-        let urgent = oldest.filter(|_| missing.lead < MESSAGE_LEAD);
-        let (key, awaited) = urgent.or(ordinary).or(oldest).unwrap_or(first);
-        if is_ordinary(key) {
-            missing.last = key.clone();
-            missing.lead = 0;
-        } else {
-            missing.lead = missing.lead.saturating_add(awaited.entry.value_id().size);
-        }
         let name = Name { owner, generation: member.generation(), key: key.clone() };
         let value = ValueTransfer::new(name, awaited.entry.value_id(), awaited.after);
-        let source = missing.source;
         let since = missing.since.unwrap_or(cx.now);
         self.begin(cx, Target::Value(value), source, since);
         self.turns.push_back(owner);
     }
 }
 
-/// Begins a request for at most `most` datagrams. Returns its ID and its limit.
-pub(super) fn begin_request(
-    cx: &mut Context,
-    window: &mut Window,
-    server: PeerAddr,
-    most: usize,
-) -> (u32, AnswerLimit) {
-    let id = cx.next_request();
-    window.request(cx.now, &cx.round_trip, id, server, most);
-    (id, window.answer_limit(cx.config.max_datagram))
-}
-
-/// Learns the round trip from the first answer to a request. Call it before passing the answer to
-/// the window, whose deadlines depend on the estimate.
-pub(super) fn measure_round_trip(cx: &mut Context, window: &mut Window, id: u32) {
-    if let Some((server, sample)) = window.take_round_trip(cx.now, id) {
-        cx.note_round_trip(server, sample);
-    }
-}
-
-/// Another server for a transfer that doesn't use helpers, if its current one is busy or silent.
-fn other_server(cx: &mut Context, transfer: &Transfer) -> Option<Path> {
-    if transfer.window.is_queued() && transfer.is_value() {
-        // Another member may have the value by now. The request keeps its place in the queue.
-        return random_server(cx);
-    }
-    if transfer.window.is_queued()
-        && let Some(publisher) =
-            transfer.owner().filter(|owner| is_live_publisher(&cx.members, *owner))
-    {
-        // A publisher only slows down if it sees that members are falling behind, but it can't
-        // serve all of them. So it gets every other request.
-        let has_had_its_turn = transfer.server.to == publisher.socket_addr();
-        return if has_had_its_turn { random_server(cx) } else { Some(cx.path_to(publisher)) };
-    }
-    // After unanswered requests, alternate between the owner, which has everything, and random
-    // members, so that the owner isn't swamped. A leaving owner still counts, because it stays
-    // until its peers have its map.
-    let failures = transfer.window.failures()?;
-    let is_owners_turn = failures % 2 == 0 || transfer.window.is_final_attempt();
-    if is_owners_turn
-        && let Some(owner) = transfer.owner()
-        && matches!(cx.members.state(owner), Some(MemberState::Alive | MemberState::Left))
-    {
-        return Some(cx.path_to(owner));
-    }
-    random_server(cx)
-}
-
-fn random_server(cx: &mut Context) -> Option<Path> {
-    let peer = cx.sample(1).pop()?;
-    Some(cx.path_to(peer))
-}
-
-/// Whether to ask an owner for the rest of its map after `server` has sent everything it has. This
-/// is worthwhile for a map that is arriving for the first time, because under overload, other
-/// members' copies may never be complete. It is also worthwhile if `server` only stood in for the
-/// owner, which may be busy or far away.
-fn is_worth_asking(members: &Members, owner: PeerAddr, server: &Path, window: &Window) -> bool {
-    let is_incomplete = |member: &Member| {
-        member.is_arriving() && member.progress().max_version < member.map().owner_version
-    };
-    let can_be_asked = owner.socket_addr() != server.to && members.is_alive(owner);
-    can_be_asked && (window.has_asked(owner) || members.get(owner).is_some_and(is_incomplete))
-}
-
-fn is_live_publisher(members: &Members, owner: PeerAddr) -> bool {
-    let has_published = |member: &Member| member.map().get(COUNT_KEY).is_some();
-    members.is_alive(owner) && members.get(owner).is_some_and(has_published)
+/// The entries that this node fetches. Transient ones from before its join are of no use to it.
+fn usual_scope(cx: &Context) -> Scope {
+    if cx.has_joined { Scope::All } else { Scope::Lasting }
 }
 
 fn is_arriving(members: &Members, owner: PeerAddr) -> bool {
@@ -764,18 +772,19 @@ fn is_arriving(members: &Members, owner: PeerAddr) -> bool {
 }
 
 fn in_flight<'a>(transfers: impl Iterator<Item = &'a Transfer>) -> usize {
-    transfers.map(|transfer| transfer.window.in_flight()).sum()
+    transfers.map(|transfer| transfer.requests.in_flight()).sum()
 }
 
 /// Whether a copy with this progress has entries that are missing here.
-fn lacks(members: &Members, owner: PeerAddr, progress: &Progress) -> bool {
-    let member = members.of_generation(owner, progress.generation);
-    member.is_some_and(|member| member.progress().is_behind(progress))
+fn lacks(cx: &Context, owner: PeerAddr, progress: &Progress) -> bool {
+    let is_known = cx.members.of_generation(owner, progress.generation).is_some();
+    is_known && usual_scope(cx).progress(&cx.members, owner).is_behind(progress)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::path::Flight;
     use crate::protocol::state::ValueId;
 
     #[test]
@@ -783,6 +792,10 @@ mod tests {
         let cx = &mut Context::with_peers(1);
         let mut transfers = Transfers::default();
         let owner = cx.members.alive()[0];
+        let now = cx.now;
+        let estimate = cx.estimate_mut(owner);
+        let delays = estimate.sample(now, Duration::from_millis(1));
+        estimate.incoming.adapt(Flight { bytes: 1 << 20, span: Duration::ZERO }, delays);
         while transfers.free(&cx.config.limits, Share::Values) > 0 {
             let name = Name { owner, generation: 1, key: "large".into() };
             let value = ValueTransfer::new(name, ValueId { size: 60_000, hash: 1 }, 0);

@@ -15,10 +15,10 @@ use crate::value::{Key, Value};
 
 /// Identifies a key in a particular generation of a member's map.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Name {
-    pub(super) owner: PeerAddr,
-    pub(super) generation: u64,
-    pub(super) key: Key,
+pub(crate) struct Name {
+    pub(crate) owner: PeerAddr,
+    pub(crate) generation: u64,
+    pub(crate) key: Key,
 }
 
 /// Fetches a key's value. The server chooses which version to send, and the transfer then sticks

@@ -6,11 +6,14 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::protocol::state::{Content, Delta, DeltaEntry, Entry, KeyCache, ValueId};
-use crate::protocol::wire::records::{millis, read_peer, reads};
+use crate::protocol::wire::records::{flag, millis, read_peer, reads};
 use crate::value::{Key, Value};
 
 /// The entry flag that says the next entry belongs to the same update.
 const CONTINUES: u64 = 1;
+// Delta flags.
+const OMITS_TRANSIENT: u64 = 1;
+const RARE: u64 = 2;
 
 /// Appends one owner's delta. `previous` is the owner of the preceding delta, `entries` was filled
 /// by [`put_entry`], and `base` is the generation in the message header.
@@ -22,8 +25,9 @@ pub fn put_delta(
     entries: &[u8],
     base: u64,
 ) {
-    let optional = [delta.to - delta.from, delta.gc_version, delta.owner_version - delta.to];
-    let optional = without_defaults(&optional, &[1, 0, 0]);
+    let flags = flag(OMITS_TRANSIENT, delta.omits_transient) | flag(RARE, delta.is_rare);
+    let optional = [delta.to - delta.from, delta.gc_version, delta.owner_version - delta.to, flags];
+    let optional = without_defaults(&optional, &[1, 0, 0, 0]);
     out.put_array(4 + optional.len());
     match previous.and_then(|previous| previous.difference(owner)) {
         Some(difference) => out.put_uint(difference.into()),
@@ -44,7 +48,7 @@ fn without_defaults<'a, T: PartialEq>(fields: &'a [T], defaults: &[T]) -> &'a [T
 }
 
 /// The maximum size of a delta without its entries.
-pub(crate) const DELTA_HEAD_BYTES: usize = 1 + 20 + 9 + 4 * 9 + 3;
+pub(crate) const DELTA_HEAD_BYTES: usize = 1 + 20 + 9 + 4 * 9 + 3 + 1;
 
 /// Appends an entry to a delta's entries. `previous` is the version of the preceding entry, or the
 /// delta's `from` for the first entry. Unless `is_whole` is set, only the value's ID is sent.
@@ -122,7 +126,7 @@ impl<'a> Deltas<'a> {
     }
 
     fn read(&mut self) -> Result<OwnerDelta<'a>, Malformed> {
-        self.reader.array(4..=7, |reader, fields| {
+        self.reader.array(4..=8, |reader, fields| {
             let owner = match self.previous {
                 Some(previous) if !reader.at_bin() => previous.with_difference(reader.uint()?),
                 _ => read_peer(reader)?,
@@ -136,7 +140,11 @@ impl<'a> Deltas<'a> {
             let versions_ahead = if fields > 6 { reader.uint()? } else { 0 };
             let to = from.checked_add(versions).ok_or(Malformed)?;
             let owner_version = to.checked_add(versions_ahead).ok_or(Malformed)?;
-            let delta = Delta { generation, from, to, gc_version, owner_version };
+            let flags: u64 = if fields > 7 { reader.uint()? } else { 0 };
+            let omits_transient = flags & OMITS_TRANSIENT != 0;
+            let is_rare = flags & RARE != 0;
+            let delta =
+                Delta { generation, from, to, gc_version, owner_version, omits_transient, is_rare };
             Ok(OwnerDelta { owner, delta, entries })
         })
     }

@@ -8,22 +8,31 @@ use crate::protocol::state::{Status, ValueId};
 use crate::protocol::wire::deltas::Deltas;
 use crate::protocol::wire::header::{Header, Unwrapped, open};
 use crate::protocol::wire::records::{
-    Acks, DepartureList, Digests, Parts, Ranges, Records, millis, put_boundary, read_boundary,
-    read_peer,
+    Acks, DepartureList, Digests, Parts, Ranges, Records, flag, millis, put_boundary,
+    read_boundary, read_peer,
 };
 use crate::protocol::wire::seal::Seal;
 use crate::protocol::wire::shared::{Query, SharedItems};
 use crate::stats::Refusal;
 
 /// The maximum size of any message's fields, excluding its sequences, acks and key. A fetch is the
-/// largest: ID 5, limit 7, owner 20, two numbers and a hash 27, size 5, two lengths 6.
-pub const FIELD_BYTES: usize = 70;
+/// largest: ID 5, limit 11, owner 20, two numbers and a hash 27, size 5, two lengths 6.
+pub const FIELD_BYTES: usize = 74;
 
 // Heartbeat flags.
 const HEARTBEAT_JOINING: u64 = 1;
 const HEARTBEAT_ANSWER: u64 = 2;
-// The lowest bit of a rumor's flags. The four bits above it hold `Rumor::ack_tenths`.
+// Rumor flags. The four bits between them hold `Rumor::ack_tenths`.
 const RUMOR_BEHIND: u64 = 1;
+const RUMOR_BEHIND_RECEIVER: u64 = 32;
+// Digest flags.
+const DIGEST_SNAPSHOT: u64 = 1;
+const DIGEST_LASTING: u64 = 2;
+// The lowest bit of a limit's flags. The twenty bits above it hold `AnswerLimit::gap_micros`.
+const LIMIT_EXEMPT: u64 = 1;
+
+/// The longest gap between the datagrams of an answer, in microseconds.
+pub const MAX_GAP_MICROS: u32 = (1 << 20) - 1;
 
 /// Sent to a member's observers once per interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +87,8 @@ pub struct Rumor<'a> {
     pub id: u16,
     /// Whether the sender can't fetch or serve changes as fast as they are made.
     pub is_behind: bool,
+    /// Whether that includes the changes to the receiver's own map.
+    pub is_behind_receiver: bool,
     /// How long the ack may wait, in tenths of a second, 0 to 15. The receiver may always take its
     /// default delay.
     pub ack_tenths: u8,
@@ -127,6 +138,8 @@ pub struct AnswerLimit {
     pub size: u16,
     /// Whether the answer may exceed the send budget, because the request is part of a join.
     pub is_exempt: bool,
+    /// The time between the datagrams in microseconds, up to [`MAX_GAP_MICROS`].
+    pub gap_micros: u32,
 }
 
 /// Asks for the entries that the sender is missing, like a digest in Scuttlebutt.
@@ -138,6 +151,8 @@ pub struct DigestMessage<'a> {
     pub limit: AnswerLimit,
     /// Whether to answer from snapshots, because the maps change faster than they arrive.
     pub wants_snapshot: bool,
+    /// Whether to omit [transient](crate::protocol::state::is_transient) entries.
+    pub omits_transient: bool,
     /// The owners, with the progress of the sender's copies.
     pub digests: &'a [u8],
 }
@@ -314,8 +329,10 @@ impl<'a> Message<'a> {
                 out.put_bin(&peer.to_wire());
                 out.put_uints(&[counter, millis(age)]);
             }
-            Message::Rumor(Rumor { id, is_behind, ack_tenths, acks, records, deltas, shared }) => {
-                let flags = flag(RUMOR_BEHIND, is_behind) | (u64::from(ack_tenths) << 1);
+            Message::Rumor(rumor @ Rumor { id, acks, records, deltas, shared, .. }) => {
+                let flags = flag(RUMOR_BEHIND, rumor.is_behind)
+                    | (u64::from(rumor.ack_tenths) << 1)
+                    | flag(RUMOR_BEHIND_RECEIVER, rumor.is_behind_receiver);
                 out.put_uints(&[id.into(), flags]);
                 out.put_bin(acks);
                 out.put_bin(records);
@@ -332,10 +349,11 @@ impl<'a> Message<'a> {
                 out.put_bin(parts);
                 put_table_sum(out, table_sum);
             }
-            Message::Digest(DigestMessage { id, limit, wants_snapshot, digests }) => {
+            Message::Digest(message @ DigestMessage { id, limit, digests, .. }) => {
                 out.put_uint(id.into());
                 limit.put(out);
-                out.put_uint(wants_snapshot.into());
+                let snapshot = flag(DIGEST_SNAPSHOT, message.wants_snapshot);
+                out.put_uint(snapshot | flag(DIGEST_LASTING, message.omits_transient));
                 out.put_bin(digests);
             }
             Message::Delta(DeltaMessage { fragment, deltas }) => {
@@ -541,6 +559,7 @@ impl<'a> Rumor<'a> {
         Ok(Rumor {
             id,
             is_behind: flags & RUMOR_BEHIND != 0,
+            is_behind_receiver: flags & RUMOR_BEHIND_RECEIVER != 0,
             ack_tenths: ((flags >> 1) & 0b1111) as u8,
             acks: reader.bin()?,
             records: reader.bin()?,
@@ -591,10 +610,14 @@ impl<'a> DigestMessage<'a> {
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
+        let id = reader.uint()?;
+        let limit = AnswerLimit::read(reader)?;
+        let flags: u64 = reader.uint()?;
         Ok(DigestMessage {
-            id: reader.uint()?,
-            limit: AnswerLimit::read(reader)?,
-            wants_snapshot: read_flag(reader)?,
+            id,
+            limit,
+            wants_snapshot: flags & DIGEST_SNAPSHOT != 0,
+            omits_transient: flags & DIGEST_LASTING != 0,
             digests: reader.bin()?,
         })
     }
@@ -668,15 +691,16 @@ impl<'a> Piece<'a> {
 
 impl AnswerLimit {
     fn put(self, out: &mut Vec<u8>) {
-        out.put_uints(&[self.datagrams.into(), self.size.into(), self.is_exempt.into()]);
+        let flags = flag(LIMIT_EXEMPT, self.is_exempt) | (u64::from(self.gap_micros) << 1);
+        out.put_uints(&[self.datagrams.into(), self.size.into(), flags]);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(AnswerLimit {
-            datagrams: reader.uint()?,
-            size: reader.uint()?,
-            is_exempt: read_flag(reader)?,
-        })
+        let datagrams = reader.uint()?;
+        let size = reader.uint()?;
+        let flags: u64 = reader.uint()?;
+        let gap_micros = (flags >> 1) as u32 & MAX_GAP_MICROS;
+        Ok(AnswerLimit { datagrams, size, is_exempt: flags & LIMIT_EXEMPT != 0, gap_micros })
     }
 }
 
@@ -708,10 +732,6 @@ fn put_table_sum(out: &mut Vec<u8>, sum: u64) {
 
 fn read_table_sum(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
     if reader.is_empty() { Ok(0) } else { reader.uint() }
-}
-
-fn flag(bit: u64, is_set: bool) -> u64 {
-    if is_set { bit } else { 0 }
 }
 
 /// Reads bit 0 of an integer. Later versions may use the other bits.

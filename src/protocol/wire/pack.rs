@@ -2,7 +2,7 @@
 
 use crate::instant::Instant;
 use crate::member::PeerAddr;
-use crate::protocol::state::{Entry, Members, Offer, ServedMap};
+use crate::protocol::state::{Delta, Entry, Members, Offer, ServedMap, is_transient};
 use crate::protocol::wire::deltas::{DELTA_HEAD_BYTES, ENTRY_HEAD_BYTES, put_delta, put_entry};
 use crate::protocol::wire::records::Digest;
 use crate::value::Key;
@@ -19,6 +19,9 @@ pub const UPDATE_DATAGRAMS: usize = 3;
 
 /// A renewed value up to this size is simply sent again, because using its ID would save little.
 const SMALL_VALUE: usize = 32;
+/// Entries up to this total size are sent even on a lazy link, because fetching them would cost
+/// more.
+const SMALL_ENTRIES: usize = 64;
 
 /// The result of [`Packer::put`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,19 +36,25 @@ pub enum Packed {
 ///
 /// If a value doesn't fit, only its ID is sent. A delta never contains a partial update, so with
 /// less room than [`UPDATE_ROOM`], the packer may get stuck at one.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Packer {
     deltas: Vec<u8>,
     entries: Vec<u8>,
     previous: Option<PeerAddr>,
     room: usize,
     is_rumor: bool,
+    /// Whether to leave out transient entries.
+    pub omits_transient: bool,
+    /// Whether to say only how far each map has got, so that the receiver can fetch the entries.
+    pub is_lazy: bool,
+    /// Whether to mark the next deltas as rare changes.
+    pub is_rare: bool,
 }
 
 impl Packer {
     /// Creates a packer for answers to requests, with `room` bytes in each datagram.
     pub fn for_answers(room: usize) -> Self {
-        Packer { deltas: Vec::new(), entries: Vec::new(), previous: None, room, is_rumor: false }
+        Packer { room, ..Packer::default() }
     }
 
     /// Creates a packer for rumors, with `room` bytes in each datagram.
@@ -59,12 +68,6 @@ impl Packer {
     /// The deltas so far.
     pub fn deltas(&self) -> &[u8] {
         &self.deltas
-    }
-
-    /// Begins the next datagram.
-    pub fn clear(&mut self) {
-        self.deltas.clear();
-        self.previous = None;
     }
 
     /// Appends the entries that `digest` requests, and moves `digest` past them. `used` bytes of
@@ -89,7 +92,18 @@ impl Packer {
         digest: &mut Digest,
         used: usize,
     ) -> Packed {
-        let ServedMap { progress, map, last } = copy;
+        let ServedMap { progress, map, mut last } = copy;
+        let omitted = map.omitted();
+        let start = progress.answer_up_to(last, &digest.progress);
+        let has_declined = start.is_some_and(|start| start < omitted.declined_up_to);
+        if has_declined && self.is_rumor {
+            // The receiver is better off waiting for a neighbor that has everything.
+            return Packed::All;
+        }
+        let omits_transient = self.omits_transient || has_declined;
+        if !omits_transient && let Some(version) = omitted.missing_after {
+            last = last.min(version);
+        }
         let Some(from) = progress.answer_up_to(last, &digest.progress) else {
             return Packed::All;
         };
@@ -103,8 +117,10 @@ impl Packer {
             out: &mut self.entries,
             now,
             room: self.room,
-            space,
+            space: if self.is_lazy { space.min(SMALL_ENTRIES) } else { space },
             until,
+            omits_transient,
+            has_omitted: omits_transient && (has_declined || omitted.missing_after.is_some()),
             receiver_has_values: self.is_rumor && from > 1,
             previous: from,
             previous_continues: false,
@@ -114,8 +130,13 @@ impl Packer {
         let offer =
             progress.offer(map, last, &digest.progress, |key, entry| writer.put(key, entry));
         let Some(Offer { mut delta, cut }) = offer else { return Packed::All };
-        let EntryWriter { boundary, is_full, .. } = writer;
-        if is_full {
+        let EntryWriter { boundary, has_omitted, mut is_full, .. } = writer;
+        delta = Delta { omits_transient: has_omitted, is_rare: self.is_rare, ..delta };
+        if is_full && self.is_lazy {
+            self.entries.clear();
+            delta = Delta { from: last, to: last, ..delta };
+            is_full = false;
+        } else if is_full {
             // No honest owner writes an update this large. Split it, or it would block all later
             // entries.
             let is_forged = used + boundary.bytes == 0 && self.room >= UPDATE_ROOM;
@@ -148,6 +169,8 @@ struct EntryWriter<'a> {
     space: usize,
     /// The highest requested version.
     until: u64,
+    omits_transient: bool,
+    has_omitted: bool,
     /// Whether the receiver can be expected to have renewed values already.
     receiver_has_values: bool,
     /// The version of the previous entry.
@@ -177,6 +200,13 @@ impl EntryWriter<'_> {
             self.boundary = Boundary { version: self.previous, bytes: before };
             if entry.version > self.until {
                 return false;
+            }
+        }
+        if is_transient(key) {
+            self.has_omitted |= self.omits_transient;
+            let has_expired = entry.deadline.is_some_and(|deadline| deadline <= self.now);
+            if self.omits_transient || has_expired {
+                return true;
             }
         }
         let is_in_update = follows || entry.continues;

@@ -182,6 +182,10 @@ impl<'a> Ranges<'a> {
     }
 }
 
+pub(super) fn flag(bit: u64, is_set: bool) -> u64 {
+    if is_set { bit } else { 0 }
+}
+
 /// Appends the ack of the rumor with this ID, which arrived `delay` ago.
 pub fn put_ack(out: &mut Vec<u8>, id: u16, delay: Duration) {
     out.put_uints(&[id.into(), millis(delay)]);

@@ -22,7 +22,7 @@ class SharedKeys:
     The last write wins. This is not consensus, and the keys are lost if all members stop and none
     has a `data_dir`.
 
-    Reads and watches wait for the join. A node that has reached nobody 10 seconds after its start
+    Reads and watches wait for the join. A node that hasn't joined 10 seconds after its start
     answers them from its `data_dir`, and its writes then fail at once with "not_joined".
 
     After its first read, an attached process can keep reading while its agent is away.

@@ -126,8 +126,8 @@ fn burst_after_an_interruption_arrives_in_full() {
 #[test]
 #[ignore = "slow"]
 fn slow_subscriber_is_told_exactly_how_many_messages_it_missed() {
-    const MESSAGES: u64 = 20_000;
-    // By default, an agent publishes no more per minute than a subscription can hold.
+    const MESSAGES: u64 = 30_000;
+    // With this limit, a subscription holds 25,000 messages.
     let agent = Agent::start(&["--limits-keys", "100000"]);
     let mut stream = UnixStream::connect(&agent.control).unwrap();
     stream.set_read_timeout(Some(LONG)).unwrap();

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use grapevine::internals::{Core, Engine, Entry, Instant};
+use grapevine::internals::{Core, Engine, Entry, Instant, is_transient};
 use grapevine::{Key, MemberState, PeerAddr, Value};
 
 use crate::checker::Checker;
@@ -37,13 +37,17 @@ fn wrong_map(
     let of = owner.me();
     let member = node.members().get(of)?;
     let own = owner.members().own();
-    let held = member.progress();
+    let held = member.full_progress();
     let written = own.progress();
     if held != written {
         return Some(format!("{at} has the map of {of} at {held:?}, not {written:?}"));
     }
-    let mut held = member.map().readable("", here);
-    let mut written = own.map().readable("", there);
+    let declined_up_to = member.map().omitted().declined_up_to;
+    let is_wanted = |(key, entry, _): &(&Key, &Entry, &Value)| {
+        !is_transient(key) || (entry.version > declined_up_to && entry.deadline.is_some())
+    };
+    let mut held = member.map().readable("", here).filter(is_wanted);
+    let mut written = own.map().readable("", there).filter(is_wanted);
     loop {
         let held = held.next();
         let written = written.next();

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine::internals::{Cause, Content, Entry, Instant, Progress, Status};
+use grapevine::internals::{Cause, Content, Entry, Instant, Progress, Status, is_transient};
 use grapevine::{Event, Key, PeerAddr};
 
 use crate::checker::view::View;
@@ -38,6 +38,8 @@ pub(super) struct Write {
     pub(super) content: Content,
     pub(super) at: Instant,
     pub(super) ttl: Option<Duration>,
+    /// The end of the TTL on the owner's clock.
+    deadline: Option<Instant>,
     /// The longest delay to its expiry so far. TTLs don't count down in transit.
     pub(super) late: Cell<Duration>,
 }
@@ -95,7 +97,7 @@ impl History {
         for (key, entry) in entries {
             run.write(view, before.max_version, key, entry)?;
         }
-        run.lost_nothing(entries)?;
+        run.lost_nothing(view.local, entries)?;
         let old = earlier.filter(|(process, _)| *process == view.run && is_new);
         match old.and_then(|(_, generation)| self.run(view.me, generation)) {
             Some(old) if view.cause != Cause::Call => old.was_renewed_as(entries),
@@ -154,17 +156,20 @@ impl Run {
             content: content.clone(),
             at: view.now,
             ttl: deadline.map(|deadline| deadline - view.local),
+            deadline,
             late: Cell::default(),
         };
         self.writes.insert(version, write);
         Ok(())
     }
 
-    /// Checks that the owner's map has the last write of every key, except collected tombstones.
-    fn lost_nothing(&self, entries: &[(Key, Entry)]) -> Result<(), Broken> {
-        self.latest().try_for_each(|(version, Write { key, .. })| {
+    /// Checks that the owner's map has the last write of every key, except collected tombstones and
+    /// transient entries that have expired.
+    fn lost_nothing(&self, local: Instant, entries: &[(Key, Entry)]) -> Result<(), Broken> {
+        self.latest().try_for_each(|(version, Write { key, deadline, .. })| {
             let held = find(entries, key).map(|entry| entry.version);
-            let is_there = held == Some(version) || self.is_collected(version);
+            let has_expired = is_transient(key) && deadline.is_some_and(|it| it <= local);
+            let is_there = held == Some(version) || self.is_collected(version) || has_expired;
             ensure(is_there, Rule::OwnMapIsOwn, || {
                 let gc_version = self.progress.gc_version;
                 format!(

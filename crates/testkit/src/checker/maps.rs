@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine::internals::{Cause, Content, Entry, Instant, Progress};
+use grapevine::internals::{Cause, Content, Entry, Instant, Progress, is_transient};
 use grapevine::{Event, Key, MemberState, PeerAddr, Value};
 
 use crate::checker::history::{Run, Write, find};
@@ -258,14 +258,19 @@ fn is_the_owners(
         })?;
     }
     let has_stale = entries.iter().any(|(_, entry)| entry.stale);
-    for (version, Write { key, .. }) in run.latest().filter(|(version, _)| *version <= max_version)
+    for (version, write @ Write { key, .. }) in
+        run.latest().filter(|(version, _)| *version <= max_version)
     {
         let here = find(entries, key).map(|entry| entry.version);
         let is_collected = run.is_collected(version) && (here.is_none() || has_stale);
         let is_awaited =
             held.awaited.iter().any(|awaited| (&awaited.0, awaited.1.version) == (key, version));
+        let is_omitted = version <= held.omitted.declined_up_to
+            || held.omitted.missing_after.is_some_and(|after| version > after);
+        let is_over = write.ttl.is_none() || truth.has_ended(write, view.now);
+        let is_dispensable = is_transient(key) && (is_omitted || is_over);
         ensure(
-            here == Some(version) || is_collected || held.refused || is_awaited,
+            here == Some(version) || is_collected || is_dispensable || held.refused || is_awaited,
             Rule::NothingIsSkipped,
             || {
                 let progress = held.progress;

@@ -155,6 +155,20 @@ pub enum Rule {
     /// keys can be deleted. All other rules hold again after that.
     DamageEnds,
 
+    // Only runs with slow or long links check these.
+    /// Once a burst or an outage is over, each member catches up in a time that fits its link and
+    /// what it has missed, and traffic returns to what it was before.
+    OverloadsEnd,
+    /// A member gets every message while their payloads fill at most a quarter of its link, and
+    /// keeps getting messages beyond that.
+    MessagesThatFitArrive,
+    /// A key with a TTL of 30 s that its owner keeps renewing expires nowhere during an overload.
+    LeasesOutlastOverloads,
+    /// Members on a LAN don't wait for each other's changes because other members are slow.
+    SlowMembersCostOnlyThemselves,
+    /// A join takes little longer beside a minute of old messages than without them.
+    JoinsSkipOldMessages,
+
     // Only the realistic runs check these.
     /// A node joins a running cluster within a few seconds, however busy the cluster is.
     JoinsAreQuick,

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{Cause, Entry, Instant, Map, Member, OwnMap, Progress, Status, Step};
+use grapevine::internals::{
+    Cause, Entry, Instant, Map, Member, Omitted, OwnMap, Progress, Status, Step,
+};
 use grapevine::{Event, Key, Limits, MemberState, PeerAddr};
 
 /// A copy of the state of a node after a step.
@@ -57,6 +59,7 @@ pub(super) struct Held {
     pub(super) bytes: usize,
     /// The entries whose values have not arrived.
     pub(super) awaited: Vec<(Key, Entry)>,
+    pub(super) omitted: Omitted,
     /// Whether the node has skipped an entry because of a limit, or given up on large values.
     pub(super) refused: bool,
     /// Whether the events leave out the owner, because another member has its name.
@@ -125,6 +128,7 @@ impl Outline {
             keys: self.keys,
             bytes: self.bytes,
             awaited: map.awaited().map(|(key, entry)| (key.clone(), entry.clone())).collect(),
+            omitted: map.omitted(),
             refused: self.refused,
             is_duplicate: self.is_duplicate,
             entries: has_changed.then(entries),

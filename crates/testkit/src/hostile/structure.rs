@@ -330,7 +330,10 @@ impl<'a> Reader<'a> {
                 self.int(Role::Difference)?;
                 self.uint(Role::Version)?;
                 self.rows(Table::Entries)?;
-                self.last_fields(fields.checked_sub(4)?, &[Role::Step, Role::GcVersion, Role::Step])
+                self.last_fields(
+                    fields.checked_sub(4)?,
+                    &[Role::Step, Role::GcVersion, Role::Step, Role::Flags],
+                )
             }
             Table::Shared => {
                 self.text(Role::Key)?;

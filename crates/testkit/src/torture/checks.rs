@@ -12,7 +12,7 @@ use grapevine::{Entry, Event, MemberFilter, MemberState, Node, PeerAddr, Value};
 use crate::checker::Rule;
 use crate::torture::coverage::Operation;
 use crate::torture::deployment::{Seeding, keyring, understand_each_other};
-use crate::torture::finale::islands;
+use crate::torture::finale::{DETECTION_ROUND_TRIPS, islands};
 use crate::torture::plan::{Fault, FaultKind, SuspendedClock};
 use crate::torture::run::{Action, Fact, Process, Role, Run};
 use crate::torture::workload::GROUP;
@@ -174,7 +174,7 @@ impl Run<'_> {
         }
         let age = time - ended;
         let peer = self.processes[other].peer;
-        let problem = (age > self.intervals(15))
+        let problem = (age > self.intervals(15) + self.torture.links.loaded_round_trip())
             .then(|| format!("it reports {peer} as alive, which ended {age:.1?} ago"));
         self.check(Rule::NoStaleHearsay, id, problem);
     }
@@ -225,7 +225,9 @@ impl Run<'_> {
         let seems_replaced = matches!(event, Event::PeerFailed { generation, phi: None, .. }
             if self.generations.iter().any(|((peer, earlier), owner)|
                 *peer == reported.peer && *owner < other && earlier > generation));
-        let mut recent = self.faults_since(time - self.intervals(5));
+        let links = self.torture.links.between(reporter.member, reported.member);
+        let detection = self.intervals(5) + links.round_trip() * DETECTION_ROUND_TRIPS;
+        let mut recent = self.faults_since(time - detection);
         let is_explained = reported.is_foreign()
             || seems_replaced
             || recent.any(|fault| fault.separates(reporter.member, reported.member));
@@ -418,7 +420,7 @@ impl Run<'_> {
         self.schedule(self.intervals(5), Action::Monitor);
         let now = self.now();
         // A seed may wait for 30 intervals, and at least 10 s, before it starts a cluster.
-        let since = now - self.intervals(35).max(Duration::from_secs(12));
+        let since = now - self.intervals(35).max(Duration::from_secs(12)) - self.time_for_links();
         let is_steady = !self.faults_since(since).any(Fault::holds_up_joins)
             && self.does_dns_answer(since)
             && self.processes.iter().all(|it| it.ended.unwrap_or(it.started) < since);

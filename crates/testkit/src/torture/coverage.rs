@@ -9,6 +9,8 @@ use strum::{IntoStaticStr, VariantArray};
 
 use crate::checker::Rule;
 use crate::torture::deployment::{Batching, Seeding};
+use crate::torture::links::Trait;
+use crate::torture::overload::Overload;
 use crate::torture::plan::FaultKind;
 use crate::torture::realistic::{Incident, Load};
 use crate::torture::zones::Zoning;
@@ -62,6 +64,8 @@ pub(super) enum Item {
     Seeding(Seeding),
     Zoning(Zoning),
     Batching(Batching),
+    Links(Trait),
+    Overload(Overload),
     Operation(Operation),
     Fault(FaultKind),
     Incident(Incident),
@@ -86,11 +90,14 @@ impl Coverage {
         self.get(Item::Fault(kind))
     }
 
-    /// Names everything that never occurred. Only these kinds of faults are expected.
+    /// Names everything that never occurred. Only these kinds of faults are expected, and what
+    /// depends on links only if some run had any.
     pub fn missing(&self, kinds: &[FaultKind]) -> Vec<String> {
         let is_expected = |item: &Item| match item {
             Item::Fault(kind) => kinds.contains(kind),
             Item::Check(Rule::DamageEnds) => kinds.contains(&FaultKind::Lies),
+            Item::Links(_) | Item::Overload(_) => self.has_links(),
+            Item::Check(rule) if *rule >= Rule::OverloadsEnd => self.has_links(),
             _ => true,
         };
         let missing = all_items().filter(is_expected).filter(|item| self.get(*item) == 0);
@@ -140,6 +147,10 @@ impl Coverage {
         }
     }
 
+    fn has_links(&self) -> bool {
+        self.get(Item::Links(Trait::Any)) > 0
+    }
+
     fn get(&self, item: Item) -> u64 {
         self.0.get(&item).copied().unwrap_or(0)
     }
@@ -161,6 +172,8 @@ impl fmt::Display for Item {
             Item::Seeding(seeding) => write!(f, "seeds {seeding:?}"),
             Item::Zoning(zoning) => write!(f, "zones {zoning:?}"),
             Item::Batching(batching) => write!(f, "batch periods {batching:?}"),
+            Item::Links(kind) => write!(f, "links {kind:?}"),
+            Item::Overload(overload) => write!(f, "overload {overload:?}"),
             Item::Operation(operation) => write!(f, "operation {}", <&str>::from(operation)),
             Item::Fault(kind) => write!(f, "fault {}", kind.as_str()),
             Item::Incident(incident) => write!(f, "incident {incident:?}"),
@@ -174,11 +187,13 @@ fn all_items() -> impl Iterator<Item = Item> {
     let seedings = Seeding::VARIANTS.iter().copied().map(Item::Seeding);
     let zonings = Zoning::VARIANTS.iter().copied().map(Item::Zoning);
     let batchings = Batching::VARIANTS.iter().copied().map(Item::Batching);
+    let links = Trait::VARIANTS.iter().copied().map(Item::Links);
+    let overloads = Overload::VARIANTS.iter().copied().map(Item::Overload);
     let operations = Operation::VARIANTS.iter().copied().map(Item::Operation);
     let faults = FaultKind::ALL.iter().copied().map(Item::Fault);
     // The engine checks the earlier rules at every step.
     let checked = Rule::NoWrongFailure..Rule::JoinsAreQuick;
     let rules = Rule::VARIANTS.iter().copied().filter(move |rule| checked.contains(rule));
-    let deployments = seedings.chain(zonings).chain(batchings);
+    let deployments = seedings.chain(zonings).chain(batchings).chain(links).chain(overloads);
     deployments.chain(operations).chain(faults).chain(rules.map(Item::Check))
 }

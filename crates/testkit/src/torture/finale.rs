@@ -13,6 +13,9 @@ use crate::torture::topics::RETENTION;
 
 /// The time between checks for agreement. Each takes N² comparisons of maps.
 const POLL: Duration = Duration::from_millis(200);
+/// The round trips in detecting a crash: one for the last heartbeat and the report, two for direct
+/// and relayed probes, and three for the suspicion.
+pub(super) const DETECTION_ROUND_TRIPS: u32 = 6;
 
 impl Run<'_> {
     pub(super) fn finale(&mut self) -> Result<(), Violation> {
@@ -71,8 +74,8 @@ impl Run<'_> {
     }
 
     pub(super) fn must_agree(&mut self) -> Result<bool, Violation> {
-        let agrees = self.agrees_within(self.intervals(self.torture.settle_within))?
-            || self.agrees_within(self.time_for_backlog())?;
+        let limit = self.intervals(self.torture.settle_within) + self.time_for_links();
+        let agrees = self.agrees_within(limit)? || self.agrees_within(self.time_for_backlog())?;
         let Some(first) = self.running().first().copied() else { return Ok(false) };
         let id = self.first_not_ready().unwrap_or(first);
         let not_joined = self.processes[id].node.wait_joined(Duration::ZERO).err();
@@ -240,13 +243,12 @@ impl Run<'_> {
             intervals *= 1.1;
         }
         self.stop(victim, Exit::Crash);
-        self.idle_until(self.now() + self.torture.deployment.config.interval.mul_f64(intervals))?;
+        let limit = self.torture.deployment.config.interval.mul_f64(intervals)
+            + self.torture.links.round_trip() * DETECTION_ROUND_TRIPS;
+        self.idle_until(self.now() + limit)?;
         for id in self.running() {
             let problem = self.processes[id].lists_as_alive(&self.processes[victim]).then(|| {
-                format!(
-                    "{} is alive {intervals} intervals after its crash",
-                    self.processes[victim].peer
-                )
+                format!("{} is alive {limit:.1?} after its crash", self.processes[victim].peer)
             });
             self.check(Rule::CrashesAreDetectedInTime, id, problem);
         }

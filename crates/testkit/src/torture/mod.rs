@@ -9,7 +9,9 @@ mod coverage;
 mod deployment;
 mod disks;
 mod finale;
+mod links;
 mod operator;
+mod overload;
 mod plan;
 mod realistic;
 mod recovery;
@@ -31,6 +33,7 @@ use grapevine::internals::{Draws, Engine, Purpose, Statistics, Violation};
 
 pub use coverage::Coverage;
 pub use deployment::{Batching, Deployment, Seeding};
+pub use links::Links;
 use plan::pick;
 pub use plan::{Comeback, Exit, Fault, FaultKind, Plan, Planned, SuspendedClock, WriteLoop};
 pub use realistic::{Episode, Incident, Load, Realistic};
@@ -45,6 +48,8 @@ pub struct Torture {
     pub plan: Plan,
     /// The setup of the cluster.
     pub deployment: Deployment,
+    /// The links that are always slow or long. Default: none; see [`Torture::add_links`].
+    pub links: Links,
     /// How many operations each application makes per second. Default: 0.05, 0.5 or 2.
     pub writes_per_second: f64,
     /// Whether each application also changes a key and renews a TTL four times a second. Default:
@@ -90,6 +95,7 @@ impl Torture {
         Torture {
             deployment: Deployment::random(&plan),
             sharing: Sharing::random(plan.seed),
+            links: Links::default(),
             plan,
             steady_writes: rng.u8(..5) == 0,
             writes_per_second: pick(&mut rng, [0.05, 0.5, 0.5, 2.0]),
@@ -97,6 +103,14 @@ impl Torture {
             settle_within: 150,
             record: false,
         }
+    }
+
+    /// Puts some members behind random links that are slow or long, but can carry the workload.
+    /// Nothing else about the run changes, except that an overload trial follows it.
+    pub fn add_links(&mut self) {
+        let Plan { seed, nodes, .. } = self.plan;
+        let load = self.bytes_per_second() * nodes as f64;
+        self.links = Links::random(seed, nodes, self.deployment.config.interval, load);
     }
 }
 
@@ -110,7 +124,10 @@ pub fn torture(torture: &Torture) -> Result<Outcome, Error> {
     torture.plan.validate()?;
     let mut run = Run::new(torture);
     let played = run.play().and_then(|()| run.finale());
-    Ok(run.into_outcome(played))
+    let mut outcome = run.into_outcome(played);
+    let has_keys = torture.deployment.has_keys;
+    overload::add_trial(&mut outcome, torture.plan.seed, &torture.links, has_keys);
+    Ok(outcome)
 }
 
 /// Removes faults from a failing run for as long as it still breaks the rule that it broke first.

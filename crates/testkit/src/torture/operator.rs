@@ -28,7 +28,7 @@ const LIAR: ([u8; 4], u16) = ([10, 66, 0, 1], 6_666);
 const RECORDER: ([u8; 4], u16) = ([10, 66, 0, 2], 6_666);
 /// The address of a process whose network is not up yet.
 const PROVISIONAL: ([u8; 4], u16) = ([172, 17, 0, 1], 9_000);
-/// How long the operator waits for a leave, and for a join.
+/// How long the operator waits for a leave, and for a join, on a LAN.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -402,6 +402,8 @@ impl Run<'_> {
         let expected = self.shared_state();
         // The first datagrams must meet the network faults of the member.
         self.apply_network_faults_with(Some((member, peer)));
+        // Clones and other clusters run on the LAN, which keeps round trips within their limit.
+        self.torture.links.connect(&self.sim, (role == Role::Member).then_some(member), peer);
         let remembered = self.remembered_by(member, role);
         let lacks_table = self.has_disk(role)
             && !self.engine().files(data_dir(member)).contains_key("shared-keys");
@@ -458,6 +460,7 @@ impl Run<'_> {
             ended: None,
             left_cleanly: false,
             left_in_sync: false,
+            wrote_junk: None,
             is_paused: false,
             forgotten: BTreeMap::new(),
             last_conflict: None,
@@ -519,7 +522,7 @@ impl Run<'_> {
         let has_bad_disk = self.disk_faults_since(self.processes[id].member, self.now()).is_some();
         let held = self.holdings(id);
         let to_save = self.holdings_to_save(id);
-        let result = self.processes[id].node.leave(LEAVE_TIMEOUT);
+        let result = self.processes[id].node.leave(LEAVE_TIMEOUT + self.time_for_links());
         if result.is_ok() {
             self.check_handover(id, &held);
         }
@@ -605,7 +608,8 @@ impl Run<'_> {
         let began = self.now();
         let facts = self.facts_spread_around(target, id);
         let seed = self.processes[target].peer;
-        if self.processes[id].node.join([seed], JOIN_TIMEOUT).is_ok() {
+        let timeout = JOIN_TIMEOUT + self.torture.links.time_for(0);
+        if self.processes[id].node.join([seed], timeout).is_ok() {
             self.check_join(id, began, &facts);
         }
     }

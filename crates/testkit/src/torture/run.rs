@@ -101,6 +101,8 @@ pub(super) struct Process {
     /// Whether it left while all members were keeping up with each other.
     pub(super) left_in_sync: bool,
     pub(super) is_paused: bool,
+    /// When it last put a message without a TTL in its map.
+    pub(super) wrote_junk: Option<Instant>,
     /// When it last forgot each of the other processes.
     pub(super) forgotten: BTreeMap<usize, Instant>,
     /// The last time that it reported a name conflict.
@@ -400,6 +402,23 @@ impl<'a> Run<'a> {
     /// the interval.
     pub(super) fn intervals(&self, count: u32) -> Duration {
         self.torture.deployment.config.interval.max(Duration::from_secs(1)) * count
+    }
+
+    /// How much longer than on a LAN it may take to get the whole state to every member.
+    pub(super) fn time_for_links(&self) -> Duration {
+        let links = &self.torture.links;
+        if links.is_empty() {
+            return Duration::ZERO;
+        }
+        let times = self.running().into_iter().map(|id| {
+            with_core(&self.processes[id].node, |core, _| {
+                let bytes = core.members().bytes_on_the_wire() + core.stats().shared_bytes;
+                // Some members are set up to fetch only a few small datagrams per round trip.
+                let window = core.config().limits.transfer_datagrams * core.config().max_datagram;
+                links.time_for(bytes) + links.round_trip() * (bytes / window) as u32
+            })
+        });
+        times.max().unwrap_or_default()
     }
 
     pub(super) fn all_members(&self) -> Vec<usize> {

@@ -346,7 +346,7 @@ impl Run<'_> {
     /// Gives the tables some intervals to agree, now that the maps do.
     pub(super) fn shared_keys_must_agree(&mut self) -> Result<(), Violation> {
         self.note_outages();
-        let end = self.now() + self.intervals(20) + self.time_for_backlog();
+        let end = self.now() + self.intervals(20) + self.time_for_backlog() + self.time_for_links();
         while self.shared_disagreement().is_some() && self.now() < end {
             self.idle_until(self.now() + self.intervals(1))?;
             self.note_outages();

@@ -153,7 +153,7 @@ impl Run<'_> {
 
     /// Whether all members have been keeping up with each other for a while.
     pub(super) fn is_in_sync(&self) -> bool {
-        let since = self.now() - self.intervals(5);
+        let since = self.now() - self.intervals(5) - self.time_for_links();
         let is_undisturbed = |it: &Process| match it.ended {
             Some(ended) => it.left_in_sync || ended < since,
             None => it.ready.is_some(),
@@ -218,16 +218,24 @@ impl Run<'_> {
 
     /// Lets a process that doesn't use topics put a malformed message in its map.
     fn write_junk(&mut self, id: usize, rng: &mut Rng) {
-        let key = format!("{MESSAGE_PREFIX}{}", rng.usize(..2));
+        // With a TTL, it gets as far as the subscribers.
+        let slot = rng.usize(..2);
+        let key = format!("{MESSAGE_PREFIX}{slot}");
+        let ttl = (slot == 1).then_some(Duration::from_secs(60));
         let junk = match rng.u8(..3) {
             0 => Value::encode("junk"),
-            // This message would never expire.
+            // Without a TTL, this message would never expire.
             1 => Value::encode(&(0, 1, 5, 0, TOPICS[0], "junk")),
             _ => Ok(Value::from_msgpack([0x93, 0xcf])),
         };
         let Ok(junk) = junk else { return };
         let peer = self.processes[id].peer;
-        let _ = self.engine().act(peer, |core, now, out| core.set_any(now, &key, junk, None, out));
+        let _ = self.engine().act(peer, |core, now, out| {
+            core.set_any(now, &key, junk, ttl.map(|ttl| now + ttl), out)
+        });
+        if ttl.is_none() {
+            self.processes[id].wrote_junk = Some(self.now());
+        }
         self.count(Operation::WriteJunk);
     }
 
@@ -238,16 +246,24 @@ impl Run<'_> {
         self.check_shared_keys_at_rest()
     }
 
+    /// The first members that junk without a TTL reaches refuse it, so the others never see it.
     fn check_junk(&mut self) {
-        let mut running = self.running();
-        if !running.iter().any(|id| self.processes[*id].has_junk()) {
+        let running = self.running();
+        let writers = running.iter().filter(|id| self.processes[**id].has_junk());
+        let Some(&writer) = writers.max_by_key(|id| self.processes[**id].wrote_junk) else {
             return;
-        }
-        running.retain(|id| !self.processes[*id].topics.is_empty());
-        for id in running {
-            let refused = self.processes[id].node.stats().refused.get(Refusal::Malformed);
-            let problem = (refused == 0).then(|| "it hasn't counted the junk of a peer".to_owned());
-            self.check(Rule::JunkIsCounted, id, problem);
+        };
+        // A join skips the messages that were there before it.
+        let written = self.processes[writer].wrote_junk;
+        let was_there = |id: &usize| {
+            let ready = self.processes[*id].ready;
+            *id != writer && ready.is_some() && ready < written
+        };
+        if running.iter().any(was_there) {
+            let has_counted = |it: &Process| it.node.stats().refused.get(Refusal::Malformed) > 0;
+            let is_unnoticed = !self.processes.iter().any(has_counted);
+            let problem = is_unnoticed.then(|| "nobody has counted its junk".to_owned());
+            self.check(Rule::JunkIsCounted, writer, problem);
         }
     }
 }

@@ -236,8 +236,10 @@ impl Run<'_> {
         let publisher = &self.processes[sent.publisher];
         let is_cut_short =
             !publisher.left_in_sync && publisher.ended.is_some_and(|it| it < sent.at + RETENTION);
+        let links = self.torture.links.between(publisher.member, self.processes[id].member);
+        let catching_up = links.time_for(sent.bytes);
         let has_reason = is_cut_short
-            || self.outages.longest(sent.at, self.now()) > LONG_OUTAGE
+            || self.outages.longest(sent.at, self.now()) + catching_up > LONG_OUTAGE
             || has_forgotten
             || self.was_displaced_in_trouble(number)
             || self.may_seem_old(user, sent, stops_a_clock);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use grapevine::{MemberFilter, MemberState, Node, SetOptions, Update, Value};
 
+use crate::torture::Torture;
 use crate::torture::coverage::Operation;
 use crate::torture::plan::{log_uniform, pick};
 use crate::torture::run::{Action, Run};
@@ -12,6 +13,19 @@ use crate::torture::run::{Action, Run};
 const KEYS: [&str; 8] = ["a", "b", "c", "longest", "ключ", "service/web", "service/db", "load"];
 /// These keys are only ever written together, by `update`, and with the same value.
 pub(super) const GROUP: [&str; 3] = ["group/a", "group/m", "group/z"];
+/// The average size of a random operation, most of which is due to the few large values.
+const BYTES_PER_OPERATION: f64 = 1_600.0;
+/// What [`Run::steady_write`] writes in a second, on average.
+const STEADY_BYTES_PER_SECOND: f64 = 2_800.0;
+
+impl Torture {
+    /// Estimates how many bytes one application writes and publishes per second.
+    pub(super) fn bytes_per_second(&self) -> f64 {
+        let sharing = self.sharing.map_or(0.0, |sharing| sharing.operations_per_second);
+        let steady = if self.steady_writes { STEADY_BYTES_PER_SECOND } else { 0.0 };
+        (self.writes_per_second + sharing) * BYTES_PER_OPERATION + steady
+    }
+}
 
 impl Run<'_> {
     /// Makes one random operation, and schedules the next.

@@ -102,10 +102,12 @@ impl Run<'_> {
         let began = self.now();
         let generations = || [from.node.generation(), to.node.generation()];
         let before = generations();
-        let result = from.node.ping(to.peer, PING_TIMEOUT);
+        let links = self.torture.links.between(from.member, to.member);
+        let result = from.node.ping(to.peer, PING_TIMEOUT + links.loaded_round_trip());
         let is_right = match result {
             Ok(round_trip) => {
-                let shortest = self.shortest_round_trip(from.member, to.member);
+                let shortest =
+                    self.shortest_round_trip(from.member, to.member) + links.round_trip();
                 let took = self.now() - began;
                 round_trip >= shortest.mul_f64(1.0 - DRIFT)
                     && round_trip.abs_diff(took) <= took.mul_f64(DRIFT)

@@ -9,7 +9,6 @@ use crate::secs;
 use crate::torture::disks::data_dir;
 use crate::torture::plan::{MONTH, clock_error_ms, pick};
 use crate::torture::realistic::cluster::{Cluster, Played, Process};
-use crate::torture::realistic::keys::SPREAD;
 use crate::torture::shared_keys::Content;
 
 /// A key that the operator sets once, and for which applications have a default.
@@ -18,6 +17,8 @@ const CHOSEN: &str = "chosen";
 /// This is just enough to exceed the number of deletions that a table remembers.
 const BATCHES: usize = 33;
 const KEYS_PER_BATCH: usize = 1_000;
+/// The size of one of those keys on the wire.
+const JOB_KEY_BYTES: usize = 50;
 /// How many tombstones may be left of all the keys with a TTL.
 const LEFTOVERS: usize = 2_000;
 
@@ -67,19 +68,21 @@ impl Cluster {
             return Ok(());
         }
         let shared = self.processes[&id].shared();
+        // A batch takes a second, unless the links can't keep up with that.
+        let share = self.links.share_of((KEYS_PER_BATCH * JOB_KEY_BYTES) as f64);
         for _ in 0..BATCHES {
             for _ in 0..KEYS_PER_BATCH {
                 let result = past.add_key(&shared, &format!("job/{:x}", self.rng.u64(..)));
                 self.check(Rule::RejectionsAreJustified, result.err().map(|it| it.to_string()));
             }
-            self.work_for(secs(1))?;
+            self.work_for(secs(1).div_f64(share))?;
         }
         self.work_for(secs(120))
     }
 
     pub(super) fn choose_setting(&mut self, id: usize) {
         self.processes[&id].shared().set(SETTING, CHOSEN).expect("the node is ready");
-        self.sim.run_for(SPREAD);
+        self.sim.run_for(self.spread());
         // Every host is a seed, and a seed without a directory can't tell that it lacks anything.
         self.writes_defaults = self.hosts.iter().all(|host| host.has_disk);
     }
@@ -124,7 +127,7 @@ impl Cluster {
         let (id, wiped) = self.any_with_disk();
         self.leave(id);
         self.sim.engine().files(data_dir(wiped)).clear();
-        self.work_for(SPREAD)?;
+        self.work_for(self.spread())?;
         let (hosts, saved) = self.black_out(secs(60));
         // Whatever the first start leaves on the disk must not convince the second one.
         let first_start = self.start(Some(wiped))?;
@@ -191,7 +194,7 @@ impl Cluster {
     pub(super) fn run_jobs_while_hosts_are_off(&mut self) -> Played {
         self.settle()?;
         let (survivor, _) = self.any_with_disk();
-        let saved = self.now() - SPREAD;
+        let saved = self.now().saturating_sub(self.spread());
         let mut others = self.shuffled();
         others.retain(|id| *id != survivor);
         let hosts = self.hosts_of(&others);
@@ -199,7 +202,7 @@ impl Cluster {
             self.crash(id);
         }
         self.delete_some(survivor);
-        self.work_for(SPREAD)?;
+        self.work_for(self.spread())?;
         self.live_through(survivor, Past::FinishedJobs)?;
         self.boot(&hosts, saved)
     }

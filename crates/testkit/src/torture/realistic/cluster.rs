@@ -9,25 +9,28 @@ use grapevine::sim::{Faults, Sim};
 use grapevine::{Builder, MemberFilter, Node, PeerAddr, SharedKeys};
 
 use crate::checker::Rule;
-use crate::torture::Outcome;
 use crate::torture::coverage::{Coverage, Item};
 use crate::torture::deployment::{ALL, STEPS_TO_ENCRYPTION, address, keyring};
 use crate::torture::disks::data_dir;
 use crate::torture::plan::{pick, site_of};
 use crate::torture::realistic::aging::Past;
-use crate::torture::realistic::keys::{History, SPREAD};
+use crate::torture::realistic::keys::History;
+use crate::torture::realistic::load::REPORT_BYTES;
 use crate::torture::realistic::messages::{Publication, Subscriber};
 use crate::torture::realistic::{Load, Realistic};
+use crate::torture::{Links, Outcome};
 use crate::{ms, secs};
 
 /// How often the applications act.
 pub(super) const TICK: Duration = ms(50);
-/// The timeout of `leave` and `wait_replicated`.
+/// The timeout of `leave` and `wait_replicated` on a LAN.
 pub(super) const TIMEOUT: Duration = secs(10);
-/// How long it may take to join a running cluster, however busy it is.
+/// How long it may take to join a running cluster on a LAN, however busy it is.
 const JOIN_WITHIN: Duration = secs(4);
-/// How long the members may take to agree after an incident.
+/// How long the members may take to agree after an incident on a LAN.
 const SETTLE_WITHIN: Duration = secs(30);
+/// The size of a tombstone in a transfer.
+const TOMBSTONE_BYTES: usize = 50;
 
 /// Fails if the run can't go on. Other violations are collected.
 pub(super) type Played<T = ()> = Result<T, Violation>;
@@ -36,9 +39,13 @@ pub(super) struct Cluster {
     pub(super) sim: Sim,
     pub(super) rng: Rng,
     pub(super) hosts: Vec<Host>,
+    /// The links of the hosts. Jobs run on the LAN.
+    pub(super) links: Links,
     /// The running processes, by their ids.
     pub(super) processes: BTreeMap<usize, Process>,
     pub(super) load: Load,
+    /// The fraction of a tick that a busy workload has saved up.
+    pub(super) turns: f64,
     /// The number of different shared keys.
     pub(super) keys: usize,
     pub(super) history: History,
@@ -116,7 +123,9 @@ impl Cluster {
             sim,
             hosts: (0..plan.members).map(host).collect(),
             processes: BTreeMap::new(),
+            links: plan.links.clone(),
             load: Load::Idle,
+            turns: 0.0,
             keys: rng.usize(200..800),
             history: History::default(),
             publications: Vec::new(),
@@ -198,6 +207,7 @@ impl Cluster {
         if self.has_zones {
             builder = builder.zone(format!("zone{}", site_of(host.unwrap_or(id))));
         }
+        self.links.connect(&self.sim, host, peer);
         let wall_ms = host.map_or(0, |host| self.hosts[host].wall_ms);
         let node = self.sim.start_with_clock(builder.initial("role", "web"), wall_ms);
         let node = node.map_err(|error| self.violation(Rule::JoinsEnd, error.to_string()))?;
@@ -234,17 +244,20 @@ impl Cluster {
 
     /// Waits until a process has joined the running cluster, and checks what it reads then.
     pub(super) fn await_join(&mut self, id: usize) -> Played {
-        self.work_until(secs(20), |cluster| cluster.processes[&id].ready.is_some())?;
+        let for_links = self.time_for_links();
+        self.work_until(secs(20) + for_links, |cluster| cluster.processes[&id].ready.is_some())?;
         let Process { started, ready, host, .. } = self.processes[&id];
         let took = ready.unwrap_or(self.now()) - started;
-        let problem = format!("process {id} was joining for {took:.1?}");
-        self.check(Rule::JoinsAreQuick, (took > JOIN_WITHIN).then_some(problem));
+        let allowed = JOIN_WITHIN + for_links;
+        let problem =
+            format!("process {id} was joining for {took:.1?}; the limit is {allowed:.1?}");
+        self.check(Rule::JoinsAreQuick, (took > allowed).then_some(problem));
         if ready.is_none() {
             // Stop the load, so that the remaining episodes can be played.
             return self.settle();
         }
         if host.is_none() || self.processes[&id].uses_shared_keys && self.opens_at_startup {
-            let problem = self.wrong_read(id, started.saturating_sub(SPREAD));
+            let problem = self.wrong_read(id, started.saturating_sub(self.spread()));
             self.check(Rule::NewcomersHaveSharedKeys, problem);
         }
         Ok(())
@@ -252,8 +265,9 @@ impl Cluster {
 
     pub(super) fn leave(&mut self, id: usize) {
         self.note(format_args!("lets process {id} leave"));
+        let timeout = TIMEOUT + self.time_for_links();
         let Some(process) = self.processes.remove(&id) else { return };
-        let error = process.node.leave(TIMEOUT).err();
+        let error = process.node.leave(timeout).err();
         self.check(Rule::LeavingIsNotFailing, error.map(|it| format!("process {id}: {it}")));
     }
 
@@ -261,7 +275,7 @@ impl Cluster {
         self.note(format_args!("kills process {id}"));
         let Some(process) = self.processes.remove(&id) else { return };
         self.sim.cut_power(&process.node);
-        self.history.doubt(id, self.now().saturating_sub(SPREAD));
+        self.history.doubt(id, self.now().saturating_sub(self.spread()));
     }
 
     pub(super) fn new_address(&mut self) -> PeerAddr {
@@ -303,18 +317,32 @@ impl Cluster {
     pub(super) fn settle(&mut self) -> Played {
         self.load = Load::Idle;
         let start = self.now();
-        self.work_until(SETTLE_WITHIN, |cluster| cluster.outsider().is_none())?;
+        let limit = SETTLE_WITHIN + self.time_for_links();
+        self.work_until(limit, |cluster| cluster.outsider().is_none())?;
         if let Some(id) = self.outsider() {
             let problem = format!("process {id} isn't ready, or is wrong about who is alive");
             return Err(self.violation(Rule::Agreement, problem));
         }
-        while self.now() < start + SETTLE_WITHIN && self.unsettled_key().is_some() {
+        while self.now() < start + limit && self.unsettled_key().is_some() {
             self.work_for(secs(2))?;
         }
         self.check(Rule::SharedKeysAgree, self.unsettled_key());
         self.slowest_recovery = self.slowest_recovery.max(self.now() - start);
-        self.work_for(SPREAD)?;
+        self.work_for(self.spread())?;
         self.account_for_messages()
+    }
+
+    /// How much longer than on a LAN it may take to get the whole state to every member.
+    pub(super) fn time_for_links(&self) -> Duration {
+        let size = |process: &Process| {
+            let stats = process.node.stats();
+            stats.shared_bytes + stats.shared_tombstones * TOMBSTONE_BYTES
+        };
+        let table = self.processes.values().map(size).max().unwrap_or_default();
+        // Members that join together share the uplinks of those that have the table.
+        let holders = self.select(|it| it.ready.is_some() || size(it) > 0).len();
+        let copies = (self.processes.len() - holders).div_ceil(holders.max(1)).max(1);
+        self.links.time_for((table + REPORT_BYTES) * copies)
     }
 
     fn outsider(&self) -> Option<usize> {

@@ -11,7 +11,6 @@ use crate::torture::disks::data_dir;
 use crate::torture::plan::{MONTH, WEEK, log_uniform, pick};
 use crate::torture::realistic::Load;
 use crate::torture::realistic::cluster::{Cluster, Played, TIMEOUT};
-use crate::torture::realistic::keys::SPREAD;
 use crate::torture::shared_keys::Content;
 use crate::{ms, secs};
 
@@ -47,7 +46,7 @@ impl Cluster {
             let key = self.rng.usize(..self.keys);
             self.write_something(ids[1], key);
         }
-        self.work_for(SPREAD * 2)?;
+        self.work_for(self.spread() * 2)?;
         // A running cluster would take too long to simulate for a week. This way, it still gets the
         // chance to drop the tombstones that are a week old.
         let (hosts, saved) = self.black_out(WEEK);
@@ -67,7 +66,7 @@ impl Cluster {
             self.sim.set_disk_faults(data_dir(*host), DiskFaults::NONE.with_delay(delay));
         }
         let write = self.write(ids[0], 1, Content::Value { bytes: 10, ttl: None });
-        let result = write.map(|write| write.wait_replicated(TIMEOUT));
+        let result = write.map(|write| write.wait_replicated(TIMEOUT + self.links.time_for(0)));
         let is_reported = matches!(result, Some(Err(Error::NotSaved { .. })))
             && self.processes[&ids[0]].node.stats().save_failing;
         let problem = format!("process {} has a full disk, and gets {result:?}", ids[0]);
@@ -75,7 +74,7 @@ impl Cluster {
         self.work_for(secs(10))?;
 
         // A confirmation means that even a slow disk has the write, and all that came before it.
-        let saved = self.now() - SPREAD;
+        let saved = self.now().saturating_sub(self.spread());
         self.write_and_confirm(ids[1]);
         self.crash(ids[1]);
         self.doubt_messages(saved);
@@ -92,7 +91,7 @@ impl Cluster {
     pub(super) fn black_out(&mut self, length: Duration) -> (Vec<usize>, Duration) {
         let writer = self.with_disks()[0];
         self.write_and_confirm(writer);
-        let saved = self.now() - SPREAD;
+        let saved = self.now().saturating_sub(self.spread());
         let ids = self.shuffled();
         let hosts = self.hosts_of(&ids);
         for id in ids {

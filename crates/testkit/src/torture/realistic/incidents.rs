@@ -11,7 +11,7 @@ use crate::torture::coverage::Item;
 use crate::torture::plan::{log_uniform, pick, site_of};
 use crate::torture::realistic::aging::Past;
 use crate::torture::realistic::cluster::{Cluster, Played};
-use crate::torture::realistic::keys::{OVERHEAD_BYTES, SPREAD};
+use crate::torture::realistic::keys::OVERHEAD_BYTES;
 use crate::torture::realistic::{Episode, Load};
 use crate::torture::topics::LONG_OUTAGE;
 use crate::{ms, secs};
@@ -124,7 +124,8 @@ impl Cluster {
             Incident::BystanderCrash => self.crash_a_bystander()?,
         }
         self.settle()?;
-        self.troubled_until = self.troubled_until.min(self.now() + secs(8));
+        self.troubled_until =
+            self.troubled_until.min(self.now() + secs(8) + self.links.time_for(0));
         // Even if no member has ever touched the shared keys, a newcomer has to get them.
         let auditor = self.start_job()?;
         self.audit(auditor);
@@ -177,7 +178,7 @@ impl Cluster {
         for id in victims {
             self.crash(id);
         }
-        self.doubt_messages(self.now() - SPREAD);
+        self.doubt_messages(self.now().saturating_sub(self.spread()));
         if self.rng.bool() {
             let meter = self.meter();
             self.work_for(secs(15))?;
@@ -207,8 +208,9 @@ impl Cluster {
         let length = secs(pick(&mut self.rng, [2, 5, 12, 12, 30, 55, 90]));
         self.work_for(length)?;
         self.sim.engine().heal();
-        if length > LONG_OUTAGE {
-            self.doubt_messages(meter.at - SPREAD);
+        let missed = self.bytes_written - meter.bytes_written;
+        if length + self.links.time_for(missed) > LONG_OUTAGE {
+            self.doubt_messages(meter.at.saturating_sub(self.spread()));
         }
         self.work_for(secs(10))?;
         self.settle()?;
@@ -222,7 +224,7 @@ impl Cluster {
         let absent = self.processes[&users[0]].node.addr();
         let sender = users[1];
         let host = self.processes[&sender].host;
-        let since = self.now() - SPREAD;
+        let since = self.now().saturating_sub(self.spread());
         // An application can't write while it is paused.
         if self.load == Load::Idle && self.rng.bool() {
             self.sim.pause(absent);
@@ -249,7 +251,7 @@ impl Cluster {
         let hosts = self.hosts_of(&[sender]);
         // Nobody could miss the messages of a member that isn't known to publish.
         self.publish(sender);
-        self.work_for(SPREAD)?;
+        self.work_for(self.spread())?;
         self.sim.isolate(self.processes[&sender].node.addr());
         self.work_for(secs(20))?;
         let newcomer = self.start_job()?;
@@ -273,16 +275,16 @@ impl Cluster {
         if host.is_some() {
             self.leave(old);
         }
-        let spread = self.now() - SPREAD;
+        let spread = self.now().saturating_sub(self.spread());
         let id = self.start(host)?;
         let node = self.processes[&id].node.clone();
-        node.wait_until(secs(5), |node| node.stats().shared_keys > 0);
+        node.wait_until(secs(5) + self.links.time_for(0), |node| node.stats().shared_keys > 0);
         self.sim.isolate(node.addr());
         let is_ready = |cluster: &Cluster| cluster.processes[&id].ready.is_some();
         let length = log_uniform(&mut self.rng, ms(500), secs(20));
         self.work_until(length, is_ready)?;
         self.sim.engine().heal();
-        self.work_until(secs(30), is_ready)?;
+        self.work_until(secs(30) + self.time_for_links(), is_ready)?;
         self.check(Rule::NewcomersHaveSharedKeys, self.wrong_read(id, spread));
         self.settle()?;
         if host.is_none() {

@@ -13,11 +13,12 @@ use crate::torture::shared_keys::Content;
 use crate::torture::sharing::{number_of, numbered};
 use crate::{ms, secs};
 
-/// The time in which a write reaches every member on a healthy network.
-pub(super) const SPREAD: Duration = secs(4);
+/// The time in which a write reaches every member on a healthy LAN.
+const SPREAD_ON_A_LAN: Duration = secs(4);
+const LARGEST_VALUE: usize = 40_000;
 /// What the key, the headers, encryption and the acks add to a write or a message.
 pub(super) const OVERHEAD_BYTES: usize = 400;
-/// How far off the end of a TTL may be.
+/// How far off the end of a TTL may be, apart from its time in transit.
 const TTL_TOLERANCE: Duration = secs(1);
 const YEAR: Duration = secs(365 * 86_400);
 
@@ -62,10 +63,16 @@ impl History {
 }
 
 impl Cluster {
+    /// The time in which a write reaches every member on a healthy network.
+    pub(super) fn spread(&self) -> Duration {
+        SPREAD_ON_A_LAN + self.links.time_for(LARGEST_VALUE)
+    }
+
     /// Sets or deletes a key. Some values are large, and some have a TTL.
     pub(super) fn write_something(&mut self, id: usize, key: usize) -> Option<SharedWrite> {
         let rng = &mut self.rng;
-        let bytes = if rng.u8(..40) == 0 { rng.usize(2_000..40_000) } else { rng.usize(..200) };
+        let bytes =
+            if rng.u8(..40) == 0 { rng.usize(2_000..LARGEST_VALUE) } else { rng.usize(..200) };
         let content = match rng.u8(..8) {
             0 => Content::Tombstone,
             1 => Content::Value { bytes, ttl: Some(log_uniform(rng, secs(1), YEAR)) },
@@ -78,7 +85,7 @@ impl Cluster {
     pub(super) fn write_and_confirm(&mut self, id: usize) {
         let key = self.rng.usize(..self.keys);
         let Some(pending) = self.write_something(id, key) else { return };
-        let error = pending.wait_replicated(TIMEOUT).err();
+        let error = pending.wait_replicated(TIMEOUT + self.links.time_for(LARGEST_VALUE)).err();
         if error.is_none()
             && let Some(write) = self.history.0.entry(key).or_default().last_mut()
         {
@@ -115,11 +122,13 @@ impl Cluster {
     /// Describes a key that is wrong at a process which should have all writes up to `as_of`.
     pub(super) fn wrong_read(&self, id: usize, as_of: Duration) -> Option<String> {
         let now = self.now();
+        // A copy outlives the original by its time in transit.
+        let earlier = now.saturating_sub(self.links.loaded_round_trip());
         self.history.0.iter().zip(self.reads(id)).find_map(|((key, writes), read)| {
             let due = writes.iter().rposition(|it| it.at <= as_of && it.fate != Fate::MayBeLost);
             let is_right = match read {
                 Some(index) => {
-                    read >= due && writes.get(index).is_some_and(|it| it.may_be_visible(now))
+                    read >= due && writes.get(index).is_some_and(|it| it.may_be_visible(earlier))
                 }
                 None => due.is_none_or(|due| writes[due..].iter().any(|it| it.may_be_gone(now))),
             };

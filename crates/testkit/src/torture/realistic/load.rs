@@ -11,9 +11,14 @@ use crate::torture::shared_keys::Content;
 use crate::torture::sharing::numbered;
 
 /// The size of the value that a busy member rewrites.
-const REPORT_BYTES: usize = 50_000;
+pub(super) const REPORT_BYTES: usize = 50_000;
+/// The average size of a shared write and of a message, including their overhead.
+const WRITE_BYTES: f64 = 950.0;
+const MESSAGE_BYTES: f64 = 500.0;
+pub(super) const ORDINARY_BYTES_PER_SECOND: f64 = 2.0 * (WRITE_BYTES + MESSAGE_BYTES);
 
-/// A workload. Each of the busy ones comes on top of the ordinary one.
+/// A workload. Each of the busy ones comes on top of the ordinary one, and slows down if it would
+/// fill more than an eighth of the slowest link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 pub enum Load {
     /// Nobody writes or publishes.
@@ -35,6 +40,17 @@ impl Load {
         use Load::*;
         pick(rng, [Idle, Idle, Idle, Ordinary, BusyMember, HotKey, BusyWriters, BusyPublisher])
     }
+
+    /// What the workload adds to the ordinary one.
+    fn busy_bytes_per_second(self) -> f64 {
+        match self {
+            Load::Idle | Load::Ordinary => 0.0,
+            Load::BusyMember => 4.0 * REPORT_BYTES as f64,
+            Load::HotKey => 10.0 * 2_400.0,
+            Load::BusyWriters => 20.0 * WRITE_BYTES,
+            Load::BusyPublisher => 20.0 * MESSAGE_BYTES,
+        }
+    }
 }
 
 impl Cluster {
@@ -43,15 +59,17 @@ impl Cluster {
         if self.load == Load::Idle {
             return;
         }
+        let is_busy = self.takes_turn(self.load.busy_bytes_per_second());
+        let load = if is_busy { self.load } else { Load::Ordinary };
         let is_ready = |it: &Process| it.ready.is_some();
         let writers = self.select(|it| is_ready(it) && it.uses_shared_keys);
         let publishers = self.select(|it| is_ready(it) && it.subscriber.is_some());
         if let Some(&writer) = self.rng.choice(&writers) {
-            if self.load == Load::BusyWriters || self.occurs(2.0) {
+            if load == Load::BusyWriters || self.occurs(2.0) {
                 let key = self.rng.usize(..self.keys);
                 self.write_something(writer, key);
             }
-            if self.load == Load::HotKey && self.occurs(10.0) {
+            if load == Load::HotKey && self.occurs(10.0) {
                 self.write(writer, 0, Content::Value { bytes: 2_000, ttl: None });
             }
         }
@@ -59,13 +77,21 @@ impl Cluster {
             if self.occurs(2.0) {
                 self.publish(publisher);
             }
-            if self.load == Load::BusyPublisher {
+            if load == Load::BusyPublisher {
                 self.publish(publishers[0]);
             }
-            if self.load == Load::BusyMember && self.occurs(4.0) {
+            if load == Load::BusyMember && self.occurs(4.0) {
                 self.write_report(publishers[0]);
             }
         }
+    }
+
+    /// Whether a busy workload runs in this tick. It skips ticks to stay within the links.
+    fn takes_turn(&mut self, bytes_per_second: f64) -> bool {
+        self.turns += self.links.share_of(bytes_per_second);
+        let is_due = self.turns >= 1.0;
+        self.turns = self.turns.fract();
+        is_due
     }
 
     /// Draws whether something that happens at this rate happens in this tick.

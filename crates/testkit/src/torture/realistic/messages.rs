@@ -15,6 +15,8 @@ use crate::torture::topics::RETENTION;
 
 /// Once the cluster is whole, a subscriber must not wait for a lost message to expire.
 const REPORT_WITHIN: Duration = secs(20);
+/// The size of a steady publisher's messages, including their headers.
+const SMALL_MESSAGE_BYTES: f64 = 100.0;
 
 /// An accepted message. Its index is part of its payload.
 #[derive(Debug)]
@@ -57,7 +59,8 @@ impl Cluster {
     /// Every message has to be accepted at once, and to reach everyone.
     pub(super) fn publish_for_minutes(&mut self) -> Played {
         let users = self.select(|it| it.subscriber.is_some());
-        let per_second = pick(&mut self.rng, [300.0, 400.0, 1_000.0]);
+        let wanted = pick(&mut self.rng, [300.0, 400.0, 1_000.0]);
+        let per_second = wanted * self.links.share_of(wanted * SMALL_MESSAGE_BYTES);
         let length = secs(self.rng.u64(120..180));
         let start = self.now();
         let mut restarts_at = Some(start + length.mul_f64(self.rng.f64()));
@@ -106,6 +109,8 @@ impl Cluster {
 
     pub(super) fn read_messages(&mut self) {
         let now = self.now();
+        // The age of a message doesn't include its time in transit.
+        let transit = self.links.loaded_round_trip();
         let mut checks = Vec::new();
         for (id, process) in &mut self.processes {
             let Some(subscriber) = &mut process.subscriber else { continue };
@@ -126,7 +131,7 @@ impl Cluster {
                 }
                 let is_late = subscriber.last.insert(sent.publisher, number) >= Some(number);
                 checks.push((Rule::MessagesArriveInOrder, is_late.then(describe)));
-                let is_old = sent.at + secs(1) < process.started;
+                let is_old = sent.at + secs(1) + transit < process.started;
                 checks.push((Rule::OldMessagesAreNotReplayed, is_old.then(describe)));
             }
         }
@@ -144,7 +149,7 @@ impl Cluster {
             it.last_missed < Some(sent.at) && known.contains(&sent.publisher)
         };
         let is_needless = |_: &Subscriber, sent: &Publication| !sent.may_be_lost;
-        let end = self.now() + REPORT_WITHIN;
+        let end = self.now() + REPORT_WITHIN + self.links.time_for(0);
         while self.now() < end && self.loss(is_silent).or(self.loss(is_needless)).is_some() {
             self.work_for(secs(3))?;
         }

@@ -17,10 +17,12 @@ use fastrand::Rng;
 use grapevine::Error;
 use strum::VariantArray;
 
-use crate::torture::Outcome;
+use crate::secs;
+use crate::torture::{Links, Outcome, overload};
 use cluster::Cluster;
 pub use incidents::Incident;
 pub use load::Load;
+use load::ORDINARY_BYTES_PER_SECOND;
 
 /// The number of episodes in a random run.
 const EPISODES: usize = 8;
@@ -36,6 +38,8 @@ pub struct Realistic {
     pub episodes: Vec<Episode>,
     /// Whether the cluster uses encryption. Default: in one run out of four.
     pub has_keys: bool,
+    /// The links that are always slow or long. Default: none; see [`Realistic::add_links`].
+    pub links: Links,
     /// Whether to record the run as text. Default `false`.
     pub record: bool,
 }
@@ -61,7 +65,14 @@ impl Realistic {
             seed: rng.u64(..),
         };
         let episodes = (0..EPISODES).map(episode).collect();
-        Realistic { seed, members, episodes, has_keys: rng.u8(..4) == 0, record: false }
+        let has_keys = rng.u8(..4) == 0;
+        Realistic { seed, members, episodes, has_keys, links: Links::default(), record: false }
+    }
+
+    /// Puts some members behind random links that are slow or long. The busy workloads slow down to
+    /// what those can carry, and an overload trial follows the episodes.
+    pub fn add_links(&mut self) {
+        self.links = Links::random(self.seed, self.members, secs(1), ORDINARY_BYTES_PER_SECOND);
     }
 
     /// Plays the episodes, and checks all rules.
@@ -78,6 +89,8 @@ impl Realistic {
             let mut episodes = self.episodes.iter().enumerate();
             episodes.try_for_each(|(number, episode)| cluster.play(number, *episode))
         });
-        Ok(cluster.into_outcome(played))
+        let mut outcome = cluster.into_outcome(played);
+        overload::add_trial(&mut outcome, self.seed, &self.links, self.has_keys);
+        Ok(outcome)
     }
 }

@@ -162,6 +162,7 @@ impl Holder {
                     to: 0,
                     gc_version: 0,
                     owner_version: 0,
+                    ..Delta::default()
                 };
                 let limits = Limits::default();
                 replica.apply(

@@ -166,7 +166,7 @@ impl Display for Holder {
 
 impl Display for Answer {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Delta { generation, from, to, gc_version, owner_version } = self.delta;
+        let Delta { generation, from, to, gc_version, owner_version, .. } = self.delta;
         write!(f, "g{generation} ({from}, {to}] of {owner_version}, gc_version {gc_version}, [")?;
         for entry in &self.entries {
             write!(f, " {}:{} {:?}", entry.key, entry.version, entry.content)?;

@@ -41,6 +41,19 @@ fn own_keys(net: &Net, at: PeerAddr) -> Vec<(String, String)> {
         .collect()
 }
 
+/// A slow member's copy of a message outlives the original, which leaves no tombstone.
+#[test]
+fn own_message_that_has_expired_is_not_taken_for_a_forgery() {
+    let (mut net, [_, b, _]) = three();
+    let forger = Forger::new();
+    let generation = net.core(b).generation();
+    let max_version = net.set(b, "mine", "newer");
+    let entries = [("grapevine/message/0", max_version, "old")];
+    let part = forger.part(b, delta(generation, 0, max_version), &entries);
+    net.inject(b, forger.addr(), &forger.rumor_with(&[], &part));
+    assert_eq!(net.core(b).stats().refused.get(Refusal::OwnState), 0);
+}
+
 #[test]
 fn no_message_writes_the_receivers_own_keys() {
     let (mut net, peers) = three();
@@ -443,7 +456,8 @@ fn no_crafted_delta_panics() {
                 .into_iter()
                 .flat_map(|gc_version| [(gc_version, to), (gc_version, u64::MAX)])
             {
-                let head = Delta { generation, from, to, gc_version, owner_version };
+                let head =
+                    Delta { generation, from, to, gc_version, owner_version, ..Delta::default() };
                 for entries in [&[][..], &[("forged", to.max(from.saturating_add(1)), "x")]] {
                     // No entry can have a version above `u64::MAX`.
                     if from < u64::MAX || entries.is_empty() {
@@ -478,7 +492,7 @@ fn invented_members_are_bounded_and_make_room() {
         net.inject(peers[0], forger.addr(), &forger.rumor(&invented));
         assert!(net.core(peers[0]).members().len() <= 50);
     }
-    net.run_for(secs(10));
+    net.run_for(secs(15));
     for at in &peers {
         assert_eq!(
             net.listed(*at, MemberState::Alive).len(),

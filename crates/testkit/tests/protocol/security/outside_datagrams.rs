@@ -151,6 +151,7 @@ fn entries_of_a_restarted_peer_are_stale_until_its_map_arrives() {
             to: 2,
             owner_version: 2,
             gc_version: 0,
+            ..Delta::default()
         };
         let deltas = forger.part(forger.sender, of_run, &[("k", 2, value)]);
         send(forger.encode(&Message::Delta(DeltaMessage {

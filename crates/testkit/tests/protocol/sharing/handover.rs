@@ -61,7 +61,7 @@ fn large_values_of_the_own_map_cross_a_slow_link() {
 
 #[test]
 fn recent_messages_cross_a_slow_link() {
-    for (count, bytes) in [(80, 800), (4, 20_000)] {
+    for (count, bytes) in [(200, 800), (8, 20_000)] {
         on_slow_links(|sim, leaving, staying| {
             let events = Topic::new(&staying.node, "news").unwrap().subscribe();
             let topic = Topic::new(&leaving.node, "news").unwrap();

@@ -228,17 +228,20 @@ fn loop_over_large_values_crowds_out_neither_small_keys_nor_other_owners() {
         let written: u64 = sim.get(at, owner, key).unwrap().trim_matches('"').parse().unwrap();
         Duration::from_micros(sim.now().as_micros() - written)
     };
+    let mut overloaded_seconds = 0;
     for second in 0..20 {
-        fill(&mut sim, nodes[0], 100, 3_000);
+        fill(&mut sim, nodes[0], 200, 3_000);
         fill(&mut sim, nodes[1], 1, 2_000);
         sim.set(nodes[0], "small", &sim.now().as_micros()).unwrap();
-        sim.run_for(secs(1)).unwrap();
+        sim.run_for(ms(500)).unwrap();
+        overloaded_seconds += usize::from(stats(&sim, nodes[0]).overloaded);
+        sim.run_for(ms(500)).unwrap();
         for node in nodes.iter().filter(|_| second > 0) {
             assert!(age(&sim, *node, nodes[0], "small") < secs(3));
             assert!(age(&sim, *node, nodes[1], "data/0") < secs(3));
         }
     }
-    assert!(stats(&sim, nodes[0]).overloaded);
+    assert!(overloaded_seconds >= 10, "{overloaded_seconds} of 20");
 }
 
 /// The tombstones are collected faster than readers can fetch the map, so their transfers start

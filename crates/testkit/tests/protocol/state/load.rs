@@ -286,6 +286,9 @@ fn member_that_reaches_only_one_other_keeps_getting_changes() {
 #[test]
 fn large_value_crosses_each_member_in_half_a_round_trip() {
     let (mut sim, nodes) = cluster(50, 50, Config::default());
+    // The first values open the windows.
+    sim.set(nodes[7], "first", &"x".repeat(30_000)).unwrap();
+    sim.run_for(secs(5)).unwrap();
     sim.set(nodes[7], "large", &"x".repeat(5_000)).unwrap();
     let has_arrived =
         |sim: &Engine| nodes.iter().all(|at| sim.get(*at, nodes[7], "large").is_some());

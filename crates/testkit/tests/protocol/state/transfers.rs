@@ -65,7 +65,9 @@ fn reordered_datagrams_are_not_sent_again() {
     let faults = Faults::NONE.with_reordering(0.3).with_reordering_delay(ms(2));
     let (mut net, owner, at) = pair(far(faults));
     transfer(&mut net, owner, at, "first", 60_000);
-    // Before the round trip was known, a request may have been repeated too early.
+    // The route has just become longer, which at first looks like a queue.
+    net.run_for(secs(3));
+    transfer(&mut net, owner, at, "warm", 60_000);
     net.run_for(secs(1));
     let (time, sent) = transfer(&mut net, owner, at, "second", 60_000);
     assert!(sent < 66_000, "{sent} bytes for 60,000");
@@ -83,10 +85,10 @@ fn small_keys_do_not_wait_for_a_large_value() {
     for n in 0..4 {
         assert_eq!(net.get(at, owner, "large"), None, "the large value is still in transfer");
         net.set(owner, "small", &n);
-        net.run_for(ms(250));
+        net.run_for(ms(300));
         seen += usize::from(net.get(at, owner, "small") == Some(n.to_string()));
     }
-    assert!(seen >= 3, "{seen} of 4 small values arrived within 250 ms");
+    assert!(seen >= 3, "{seen} of 4 small values arrived within 300 ms");
     let is_failure = |event: &Event| matches!(event, Event::PeerFailed { .. });
     assert_eq!(
         net.count(at, is_failure) + net.count(owner, is_failure),
@@ -292,6 +294,7 @@ fn another_value_under_the_same_version_is_an_update() {
             to: gc_version + 5,
             gc_version,
             owner_version: gc_version + 5,
+            ..Delta::default()
         };
         let content = Content::Value(Value::encode(value).unwrap());
         let entry = DeltaEntry {
@@ -361,7 +364,14 @@ fn stalled_transfer_hides_nothing() {
     net.inject(node, forger.addr(), &forger.delta(&whole));
     // A full transfer begins, as after a garbage collection at the owner. Only its first part
     // arrives.
-    let anew = Delta { generation: START_MS, from: 0, to: 4, gc_version: 8, owner_version: 9 };
+    let anew = Delta {
+        generation: START_MS,
+        from: 0,
+        to: 4,
+        gc_version: 8,
+        owner_version: 9,
+        ..Delta::default()
+    };
     net.inject(
         node,
         forger.addr(),

@@ -5,8 +5,8 @@ use std::num::NonZeroU32;
 
 use grapevine::internals::{
     AnswerLimit, Compare, Content, Delta, DeltaMessage, DeparturesMessage, Digest, DigestMessage,
-    End, Entry, Fetch, Fragment, Handover, Header, Heartbeat, Message, Piece, Ping, Probe,
-    Progress, Pull, Receipt, Record, RecordsMessage, Report, Retry, Rumor, Software, Status,
+    End, Entry, Fetch, Fragment, Handover, Header, Heartbeat, MAX_GAP_MICROS, Message, Piece, Ping,
+    Probe, Progress, Pull, Receipt, Record, RecordsMessage, Report, Retry, Rumor, Software, Status,
     ValueId, WireContent, Zone, put_delta, put_digest, put_entry, put_record,
 };
 use grapevine::{Key, MemberState, PeerAddr, Value};
@@ -63,7 +63,8 @@ proptest! {
         let header =
             Header { key_id: 0, cluster: &cluster, sender, generation, receiver, echo, token };
         let value = ValueId { size: size.into(), hash };
-        let limit = AnswerLimit { datagrams, size, is_exempt: size % 2 == 0 };
+        let gap_micros = id & MAX_GAP_MICROS;
+        let limit = AnswerLimit { datagrams, size, is_exempt: size % 2 == 0, gap_micros };
         let fragment = Fragment { id, sequence, end: End::LimitReached };
         let messages = [
             Message::Heartbeat(Heartbeat {
@@ -74,11 +75,16 @@ proptest! {
             Message::Report(Report { peer, counter, age: ms(millis) }),
             Message::Rumor(Rumor {
                 id: sequence, is_behind, ack_tenths, acks: &two, records: &one, deltas: &two,
-                shared: &one,
-            }),
+                shared: &one, is_behind_receiver: id % 3 == 0 }),
             Message::Records(RecordsMessage { records: &one }),
             Message::Compare(Compare { id, from, parts: &two, table_sum: hash }),
-            Message::Digest(DigestMessage { id, limit, wants_snapshot: id % 2 == 0, digests: &one }),
+            Message::Digest(DigestMessage {
+                id,
+                limit,
+                wants_snapshot: id % 2 == 0,
+                omits_transient: id % 3 == 0,
+                digests: &one,
+            }),
             Message::Delta(DeltaMessage { fragment, deltas: &one }),
             Message::Fetch(Fetch {
                 id, limit, owner: peer, generation, key: &cluster, value, after: counter,
@@ -131,7 +137,15 @@ proptest! {
         for (owner, generation, [from, more, beyond], gc_version, entries) in parts {
             let (from, more, beyond) = (u64::from(from), u64::from(more), u64::from(beyond));
             let (to, owner_version) = (from + more, from + more + beyond);
-            let delta = Delta { generation, from, to, gc_version, owner_version };
+            let delta = Delta {
+                generation,
+                from,
+                to,
+                gc_version,
+                owner_version,
+                omits_transient: to % 2 == 0,
+                is_rare: to % 3 == 0,
+            };
             let (mut bytes, mut previous, mut written) = (Vec::new(), from, Vec::new());
             for (key, step, content, ttl, value) in entries {
                 let content = match content {

@@ -67,7 +67,12 @@ fn newcomer_follows_the_life_of_a_released_member() {
             let ((header, message), mut open) = (Message::decode(datagram).unwrap(), Vec::new());
             message.encode(&Header { receiver: 0, echo: None, ..header }, &mut open);
             net.inject(new, old.socket_addr(), &open);
-            net.run_for(ms(1));
+            net.tap();
+            // A request may have to wait until an earlier one has timed out.
+            net.run_for(if let Message::Delta(_) = message { ms(250) } else { ms(1) });
+            for (_, _, sent) in net.tapped() {
+                net.note_request(new, &sent);
+            }
         }
         let seen = net.take_events(new).into_iter().filter_map(|event| match event {
             Event::Update { key, value, .. } if &*key == "large" => {

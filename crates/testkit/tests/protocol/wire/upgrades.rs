@@ -43,9 +43,9 @@ fn member_of_a_later_version_spreads_with_its_keys_and_protocols() {
     let mut part = Vec::new();
     let entries = [entry(b'a'), entry(b'b')].concat();
     put_delta(&mut part, None, owner, &delta(START_MS, 0, 4), &entries, START_MS);
-    // Further fields follow all known ones, so the last two cannot be left out.
-    part[0] += 2;
-    part.extend([0, 0]);
+    // Further fields follow all known ones, so the last three cannot be left out.
+    part[0] += 3;
+    part.extend([0, 0, 0]);
     let rumor = Rumor { records: &records.repeat(2), deltas: &grown(&part), ..Rumor::default() };
     net.inject(nodes[0], forger.addr(), &forger.encode(&Message::Rumor(rumor)));
     net.run_for(secs(1));

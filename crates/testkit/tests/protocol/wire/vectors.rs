@@ -100,7 +100,14 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     let mut records = Vec::new();
     put_record(&mut records, &own_record(), GENERATION);
     put_record(&mut records, &other_record(), GENERATION);
-    let delta = Delta { generation: GENERATION, from: 0, to: 6, gc_version: 0, owner_version: 6 };
+    let delta = Delta {
+        generation: GENERATION,
+        from: 0,
+        to: 6,
+        gc_version: 0,
+        owner_version: 6,
+        ..Delta::default()
+    };
     let mut deltas = Vec::new();
     put_delta(&mut deltas, None, peer("127.0.0.1:9000"), &delta, &entries(), GENERATION);
     let mut acks = Vec::new();
@@ -135,8 +142,11 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     let mut ranges = Vec::new();
     put_range(&mut ranges, &(1_000..2_500));
     put_range(&mut ranges, &(59_000..60_000));
-    let (id, limit, owner) =
-        (10, AnswerLimit { datagrams: 32, size: 1_400, is_exempt: true }, peer("127.0.0.1:9000"));
+    let (id, limit, owner) = (
+        10,
+        AnswerLimit { datagrams: 32, size: 1_400, is_exempt: true, gap_micros: 0 },
+        peer("127.0.0.1:9000"),
+    );
     add(
         "fetch",
         Message::Fetch(Fetch {
@@ -177,8 +187,13 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     let mut in_zone = Vec::new();
     put_record(&mut in_zone, &Record { zone: Zone::new("eu-west-1a"), ..own_record() }, GENERATION);
     add("zone", Message::Records(RecordsMessage { records: &in_zone }));
-    let digest =
-        Message::Digest(DigestMessage { id: 9, limit, wants_snapshot: false, digests: &digests });
+    let digest = Message::Digest(DigestMessage {
+        id: 9,
+        limit,
+        wants_snapshot: false,
+        digests: &digests,
+        omits_transient: false,
+    });
     add("digest", digest);
     add_shared_keys(add, limit);
     vectors.insert("encrypted digest", encrypted(&digest));

@@ -1,42 +1,42 @@
 //! Answers requests for entries, large values and pages of shared keys.
 
+mod answer;
+mod budget;
+mod kept;
+mod pages;
+mod snapshots;
+
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
-
-use fastrand::Rng;
 
 use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::{Content, Entry, Members, ServedMap, ValueId};
-use crate::protocol::transfer::Transfers;
-use crate::protocol::transfer::budget::Budget;
-use crate::protocol::transfer::pages::Pages;
-use crate::protocol::transfer::snapshots::Snapshots;
-use crate::protocol::transfer::value::Name;
-use crate::protocol::transfer::window::MIN_WINDOW;
+use crate::protocol::state::{Content, Entry, Members, ServedMap, ValueId, is_transient};
+use crate::protocol::transfer::{Name, Transfers};
 use crate::protocol::wire::{
-    AnswerLimit, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Message, Packed,
-    Packer, Piece, Pull, UPDATE_ROOM,
+    AnswerLimit, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Message, Piece, Pull,
 };
-use crate::value::MESSAGE_PREFIX;
 
-/// The maximum number of values, and of snapshots, kept for running transfers. It also limits the
-/// requests waiting for a value.
-pub(super) const MAX_KEPT: usize = 128;
+use answer::{Answer, Rest, in_serving_order};
+use budget::Budget;
+use kept::{KEPT_FOR, MAX_KEPT};
+use pages::Pages;
+use snapshots::{Receiver, Snapshots};
+
 /// The maximum number of requests waiting for the send budget. One turn may hold half of them.
 const MAX_QUEUED: usize = 2_048;
-/// Kept values, snapshots and waiting requests are dropped after this long without a request.
-pub(super) const KEPT_FOR: Duration = Duration::from_secs(10);
+/// The maximum number of answers that are under way. Any further request has to be repeated.
+const MAX_ANSWERS: usize = 1_024;
+/// Even a nearly empty budget pays for this many datagrams.
+const MIN_ANSWER: usize = 4;
 /// The limit on the total size of all snapshots, in full maps.
 const SNAPSHOT_MAPS: usize = 4;
 /// A node counts as overloaded for this long after a request had to wait for the send budget.
 const OVERLOADED_FOR: Duration = Duration::from_secs(1);
-/// Maps are ranked by their missing entries, counted up to this number.
-const COUNTED_ENTRIES: usize = 128;
 
 #[derive(Debug)]
 struct Request {
@@ -49,7 +49,7 @@ struct Request {
 
 #[derive(Debug)]
 enum Wanted {
-    Entries { digests: Vec<Digest>, wants_snapshot: bool },
+    Entries { digests: Vec<Digest>, wants_snapshot: bool, omits_transient: bool },
     Value(WantedValue),
     Page { query: Vec<u8> },
 }
@@ -76,6 +76,7 @@ struct ServedValue {
 struct Turn {
     owner: Option<PeerAddr>,
     is_value: bool,
+    is_transient: bool,
 }
 
 impl Request {
@@ -83,23 +84,17 @@ impl Request {
     /// large values can crowd out other changes.
     fn turn(&self) -> Turn {
         match &self.wanted {
-            Wanted::Entries { digests, .. } => {
-                Turn { owner: digests.first().map(|digest| digest.owner), is_value: false }
+            Wanted::Entries { digests, omits_transient, .. } => {
+                let owner = digests.first().map(|digest| digest.owner);
+                Turn { owner, is_value: false, is_transient: !omits_transient }
             }
-            Wanted::Value(wanted) => Turn { owner: Some(wanted.name.owner), is_value: true },
-            Wanted::Page { .. } => Turn { owner: None, is_value: true },
+            Wanted::Value(WantedValue { name, .. }) => Turn {
+                owner: Some(name.owner),
+                is_value: true,
+                is_transient: is_transient(&name.key),
+            },
+            Wanted::Page { .. } => Turn { is_value: true, ..Turn::default() },
         }
-    }
-
-    /// The lowest version of this node's map that the request asks for, if it may be a message.
-    fn own_version(&self, members: &Members) -> Option<u64> {
-        if let Wanted::Entries { digests, .. } = &self.wanted {
-            let own = digests.iter().find(|digest| digest.owner == members.me())?;
-            return Some(own.progress.max_version.saturating_add(1));
-        }
-        let Wanted::Value(WantedValue { name, .. }) = &self.wanted else { return None };
-        let is_own_message = name.owner == members.me() && name.key.starts_with(MESSAGE_PREFIX);
-        members.own().map().get(&name.key).filter(|_| is_own_message).map(|entry| entry.version)
     }
 
     /// Whether both requests belong to the same transfer. A receiver runs only one transfer at a
@@ -109,9 +104,12 @@ impl Request {
             return false;
         }
         match (&self.wanted, &other.wanted) {
-            (Wanted::Entries { digests, .. }, Wanted::Entries { digests: others, .. }) => {
+            (
+                Wanted::Entries { digests, omits_transient, .. },
+                Wanted::Entries { digests: others, omits_transient: other, .. },
+            ) => {
                 let Some(first) = digests.first() else { return false };
-                others.iter().any(|other| other.owner == first.owner)
+                omits_transient == other && others.iter().any(|other| other.owner == first.owner)
             }
             (Wanted::Value(wanted), Wanted::Value(other)) => wanted.name == other.name,
             (Wanted::Page { .. }, Wanted::Page { .. }) => true,
@@ -135,6 +133,8 @@ pub(crate) struct Server {
     /// Requests waiting for the send budget, oldest first.
     queued: VecDeque<Request>,
     last_turn: Turn,
+    /// The answers that are under way, in the order of their next turns.
+    answers: VecDeque<(Request, Answer)>,
     overloaded_until: Instant,
 }
 
@@ -145,9 +145,9 @@ impl Server {
         sender: &Sender,
         message: &DigestMessage<'_>,
     ) {
-        let DigestMessage { id, limit, wants_snapshot, .. } = *message;
+        let DigestMessage { id, limit, wants_snapshot, omits_transient, .. } = *message;
         let digests = message.digests(sender.generation).flatten().collect();
-        let wanted = Wanted::Entries { digests, wants_snapshot };
+        let wanted = Wanted::Entries { digests, wants_snapshot, omits_transient };
         self.accept(cx, Request { arrived: cx.now, path: sender.path, id, limit, wanted });
     }
 
@@ -162,7 +162,7 @@ impl Server {
         let name = Name { owner, generation, key: key.into() };
         let wanted = WantedValue { name, value, after, ranges: fetch.ranges().flatten().collect() };
         let has_value = self.find(&cx.members, &wanted).is_some();
-        let is_coming = transfers.can_promise(&wanted.name, &sender.path);
+        let is_coming = transfers.can_promise(&cx.members, &wanted.name, &sender.path);
         let wanted = Wanted::Value(wanted);
         let request = Request { arrived: cx.now, path: sender.path, id, limit, wanted };
         self.waiting.retain(|other| !request.repeats(other));
@@ -203,6 +203,7 @@ impl Server {
         self.served.retain(|served| now - served.at < KEPT_FOR);
         self.waiting.retain(|request| now - request.arrived < KEPT_FOR);
         self.queued.retain(|request| now - request.arrived < KEPT_FOR);
+        self.answers.retain(|(request, _)| now - request.arrived < KEPT_FOR);
         self.pages.drop_unused(now);
         self.trim_snapshots(now, limits);
     }
@@ -225,12 +226,40 @@ impl Server {
         }
     }
 
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        if self.queued.is_empty() { None } else { Some(self.budget.available_at()) }
+    pub(crate) fn next_deadline(&self, cx: &Context) -> Option<Instant> {
+        let budget = (!self.queued.is_empty()).then(|| self.budget.available_at());
+        let answers = self.answers.iter().filter_map(|(_, answer)| answer.next_deadline());
+        let next_datagram = answers.min().filter(|_| cx.uplink.has_room(cx.now));
+        next_datagram.into_iter().chain(budget).min()
     }
 
-    /// Answers the queued requests that the send budget allows.
+    /// Sends whatever is due.
     pub(crate) fn flush(&mut self, cx: &mut Context) {
+        self.send_answers(cx);
+        self.begin_queued(cx);
+    }
+
+    /// Sends the datagrams that are due, as far as the uplink has room. The answers take turns.
+    fn send_answers(&mut self, cx: &mut Context) {
+        while cx.uplink.has_room(cx.now)
+            && let Some(index) = self.answers.iter().position(|(_, answer)| answer.is_due(cx.now))
+            && let Some((request, mut answer)) = self.answers.remove(index)
+        {
+            let before = cx.stats.bytes_sent;
+            answer.send(cx, &self.snapshots);
+            let bytes = cx.stats.bytes_sent - before;
+            cx.uplink.sent(cx.now, request.path.peer(), bytes as usize);
+            if !request.limit.is_exempt {
+                self.budget.spend_on_answer(bytes);
+            }
+            if answer.next_deadline().is_some() {
+                self.answers.push_back((request, answer));
+            }
+        }
+    }
+
+    /// Begins the answers to the queued requests that the send budget allows.
+    fn begin_queued(&mut self, cx: &mut Context) {
         while !self.queued.is_empty() {
             self.budget.refill(cx);
             // A leaving node has stopped writing, and has little time to pass on its last changes.
@@ -241,9 +270,7 @@ impl Server {
             }
             let Some(mut request) = self.take_next() else { return };
             request.limit = within_budget(request.limit, available);
-            let before = cx.stats.bytes_sent;
             self.answer(cx, request);
-            self.budget.spend_on_answer(cx.stats.bytes_sent - before);
         }
     }
 
@@ -260,8 +287,14 @@ impl Server {
         self.queued.remove(index)
     }
 
-    /// Answers a request now, or tells the sender that it has to wait for the send budget.
+    /// Answers a request now, or tells the sender that it has to wait for the uplink or the send
+    /// budget.
     fn accept(&mut self, cx: &mut Context, request: Request) {
+        if cx.uplink.is_saturated(cx.now) && cx.uplink.last_receiver() != request.path.peer() {
+            // A slow uplink serves one member at a time. The others mostly want the same data, and
+            // will ask somebody who has it by then.
+            return send_queued(cx, &request.path, request.id);
+        }
         let earlier = self.queued.iter().position(|other| request.repeats(other));
         if request.limit.is_exempt {
             if let Some(index) = earlier {
@@ -270,8 +303,6 @@ impl Server {
             self.answer(cx, request);
             return;
         }
-        cx.requested_version =
-            request.own_version(&cx.members).map(|it| (request.path.to.into(), it));
         let Request { path, id, .. } = request;
         // A turn that has few requests finds room even when a write loop has filled the queue.
         let same_turn = self.queued.iter().filter(|other| other.turn() == request.turn()).count();
@@ -282,50 +313,53 @@ impl Server {
             None if is_full => {}
             None => self.queued.push_back(request),
         }
-        self.flush(cx);
+        self.begin_queued(cx);
         if !self.queued.is_empty() {
             self.overloaded_until = cx.now + OVERLOADED_FOR;
-            let fragment = Fragment { id, sequence: 0, end: End::Queued };
-            cx.send(&path, &Message::Delta(DeltaMessage { fragment, deltas: &[] }));
+            send_queued(cx, &path, id);
         }
     }
 
+    /// Begins the answer to a request.
     fn answer(&mut self, cx: &mut Context, request: Request) {
-        match &request.wanted {
-            Wanted::Entries { digests, wants_snapshot } => {
-                let mut snapshots = None;
-                if *wants_snapshot {
+        let Request { path, id, limit, .. } = request;
+        let rest = match &request.wanted {
+            &Wanted::Entries { ref digests, wants_snapshot, omits_transient } => {
+                if wants_snapshot {
                     self.prepare_snapshots(
-                        cx.now,
-                        &cx.members,
-                        &cx.config.limits,
-                        &request.path,
+                        cx,
+                        Receiver { addr: path.to, omits_transient },
                         digests,
                     );
-                    snapshots = Some(&self.snapshots);
                 }
-                send_entries(cx, &request, digests, snapshots);
+                let digests = in_serving_order(&cx.members, &mut cx.rng, digests);
+                Rest::Entries { digests, wants_snapshot, omits_transient }
             }
-            Wanted::Value(wanted) => self.send_value(cx, &request, wanted),
-            Wanted::Page { query } => match self.pages.answer(cx, request.path.to, query) {
-                Some((page, ranges)) => send_pieces(cx, &request, &page, ranges),
-                None => send_no_value(cx, &request, ValueId::default(), End::Complete),
+            Wanted::Value(wanted) => match self.pieces_of(cx, wanted) {
+                Some(pieces) => pieces,
+                None => return send_no_value(cx, &request, wanted.value, End::Complete),
             },
+            Wanted::Page { query } => match self.pages.answer(cx, path.to, query) {
+                Some((page, ranges)) => Rest::pieces(page, ranges),
+                None => return send_no_value(cx, &request, ValueId::default(), End::Complete),
+            },
+        };
+        let answer = Answer::new(cx, path, id, limit, rest);
+        let earlier = self.answers.iter().position(|(other, _)| request.repeats(other));
+        match earlier {
+            _ if answer.next_deadline().is_none() => {}
+            Some(index) => self.answers[index] = (request, answer),
+            None if self.answers.len() >= MAX_ANSWERS => {}
+            None => self.answers.push_back((request, answer)),
         }
+        self.send_answers(cx);
     }
 
-    fn prepare_snapshots(
-        &mut self,
-        now: Instant,
-        members: &Members,
-        limits: &Limits,
-        receiver: &Path,
-        digests: &[Digest],
-    ) {
+    fn prepare_snapshots(&mut self, cx: &Context, receiver: Receiver, digests: &[Digest]) {
         for same_owner in digests.chunk_by(|a, b| a.owner == b.owner) {
             // The first digest of each owner starts at the lowest version.
-            self.snapshots.prepare(members, now, receiver.to, &same_owner[0]);
-            self.trim_snapshots(now, limits);
+            self.snapshots.prepare(&cx.members, cx.now, receiver, &same_owner[0]);
+            self.trim_snapshots(cx.now, &cx.config.limits);
         }
     }
 
@@ -333,19 +367,17 @@ impl Server {
         self.snapshots.trim(now, limits.map_bytes.saturating_mul(SNAPSHOT_MAPS));
     }
 
-    /// Sends the requested ranges of a value or, failing that, a later value in full.
-    fn send_value(&mut self, cx: &mut Context, request: &Request, wanted: &WantedValue) {
-        let Some(entry) = self.find(&cx.members, wanted).cloned() else {
-            return send_no_value(cx, request, wanted.value, End::Complete);
-        };
+    /// The requested ranges of a value or, failing that, a later value in full.
+    fn pieces_of(&mut self, cx: &Context, wanted: &WantedValue) -> Option<Rest> {
+        let entry = self.find(&cx.members, wanted)?.clone();
         if !matches!(entry.content, Content::Value(_)) {
-            return send_no_value(cx, request, wanted.value, End::Complete);
+            return None;
         }
         let is_requested_value = entry.value_id() == wanted.value;
         let ranges = if is_requested_value { wanted.ranges.clone() } else { Vec::new() };
-        send_pieces(cx, request, &entry, ranges);
-        let served = ServedValue { at: cx.now, name: wanted.name.clone(), entry };
+        let served = ServedValue { at: cx.now, name: wanted.name.clone(), entry: entry.clone() };
         self.keep_served(served, &cx.config.limits);
+        Some(Rest::pieces(entry, ranges))
     }
 
     /// Keeps a value for further requests. Together, these values take no more memory than one map.
@@ -380,175 +412,20 @@ impl Server {
     }
 }
 
-/// Lowers a limit to the datagrams that `available` bytes pay for, but not below the minimum
-/// window.
+/// Lowers a limit to the datagrams that `available` bytes pay for, but not below the minimum.
 fn within_budget(limit: AnswerLimit, available: usize) -> AnswerLimit {
-    let affordable = (available / usize::from(limit.size.max(1))).max(MIN_WINDOW);
+    let affordable = (available / usize::from(limit.size.max(1))).max(MIN_ANSWER);
     let affordable = u16::try_from(affordable).unwrap_or(u16::MAX);
     AnswerLimit { datagrams: limit.datagrams.min(affordable), ..limit }
 }
 
-/// Sends these ranges of an entry's value, or all of it if there are none.
-fn send_pieces(cx: &mut Context, request: &Request, entry: &Entry, mut ranges: Vec<Range<usize>>) {
-    let Content::Value(bytes) = &entry.content else { return };
-    let value = entry.value_id();
-    let version = entry.version;
-    let ttl = entry.ttl(cx.now);
-    ranges.retain(|range| range.end <= value.size);
-    if ranges.is_empty() {
-        ranges.push(0..value.size);
-    }
-    let mut answer = Answer::new(cx, request);
-    let room = answer.room;
-    let split = |range: Range<usize>| {
-        let offsets = range.clone().step_by(room);
-        offsets.zip(bytes.as_msgpack()[range].chunks(room))
-    };
-    let mut pieces = ranges.into_iter().flat_map(split).peekable();
-    while answer.left > 0
-        && let Some((offset, bytes)) = pieces.next()
-    {
-        let is_complete = pieces.peek().is_none();
-        let fragment = answer.next_fragment(is_complete);
-        let piece = Piece { fragment, value, version, ttl, offset, bytes };
-        cx.send(&request.path, &Message::Piece(piece));
-    }
+fn send_queued(cx: &mut Context, path: &Path, id: u32) {
+    let fragment = Fragment { id, sequence: 0, end: End::Queued };
+    cx.send(path, &Message::Delta(DeltaMessage { fragment, deltas: &[] }));
 }
 
 fn send_no_value(cx: &mut Context, request: &Request, value: ValueId, end: End) {
     let fragment = Fragment { id: request.id, sequence: 0, end };
     let piece = Piece { fragment, value, version: 0, ttl: None, offset: 0, bytes: &[] };
     cx.send(&request.path, &Message::Piece(piece));
-}
-
-fn send_entries(
-    cx: &mut Context,
-    request: &Request,
-    digests: &[Digest],
-    snapshots: Option<&Snapshots>,
-) {
-    let now = cx.now;
-    let base = cx.generation();
-    let put = |packer: &mut Packer, members: &Members, digest: &mut Digest| {
-        let snapshot = snapshots.and_then(|snapshots| snapshots.get(request.path.to, digest));
-        match snapshot {
-            Some(snapshot) => packer.put_from(snapshot, base, now, digest, 0),
-            None => packer.put(members, now, digest, 0),
-        }
-    };
-    let mut digests = in_serving_order(&cx.members, &mut cx.rng, digests);
-    let mut answer = Answer::new(cx, request);
-    let mut packer = Packer::for_answers(answer.room);
-    while answer.left > 0 {
-        packer.clear();
-        while let Some(digest) = digests.front_mut()
-            && put(&mut packer, &cx.members, digest) == Packed::All
-        {
-            digests.pop_front();
-        }
-        if packer.deltas().is_empty()
-            && let Some(digest) = digests.front_mut()
-        {
-            // The next update doesn't fit in an empty datagram.
-            let mut larger = Packer::for_answers(UPDATE_ROOM);
-            if put(&mut larger, &cx.members, digest) == Packed::All {
-                digests.pop_front();
-            }
-            answer.send_in_pieces(cx, larger.deltas(), digests.is_empty());
-        } else {
-            answer.send(cx, packer.deltas(), digests.is_empty());
-        }
-    }
-}
-
-/// Gaps come first, because the receiver has to buffer whatever lies behind them. Maps with few
-/// missing entries follow, so that a busy owner can't hide the others. Ties are broken at random.
-///
-/// Scuttlebutt serves the deepest map first (van Renesse et al. 2008, section 3.2), but it has a
-/// single message per round. Here the receiver asks again until it has everything.
-fn in_serving_order(members: &Members, rng: &mut Rng, digests: &[Digest]) -> VecDeque<Digest> {
-    struct Ranked {
-        rank: usize,
-        tiebreaker: u64,
-        digest: Digest,
-    }
-
-    let mut ranked = Vec::new();
-    for &digest in digests {
-        let Some(served) = members.map_to_serve(digest.owner) else { continue };
-        let Some(from) = served.progress.answer_from(&digest.progress) else { continue };
-        let is_gap = digest.until != 0;
-        if is_gap {
-            // A map's gaps are served in version order.
-            ranked.push(Ranked { rank: 0, tiebreaker: digest.until, digest });
-        } else {
-            let missing = served.map.after(from).take(COUNTED_ENTRIES).count();
-            ranked.push(Ranked { rank: 1 + missing, tiebreaker: rng.u64(..), digest });
-        }
-    }
-    ranked.sort_unstable_by_key(|ranked| (ranked.rank, ranked.tiebreaker));
-    ranked.into_iter().map(|ranked| ranked.digest).collect()
-}
-
-/// The answer to a request, while it is being sent.
-struct Answer {
-    path: Path,
-    id: u32,
-    sequence: u16,
-    /// The number of datagrams that may still follow.
-    left: u16,
-    /// The room in each datagram.
-    room: usize,
-}
-
-impl Answer {
-    fn new(cx: &Context, request: &Request) -> Answer {
-        Answer {
-            path: request.path,
-            id: request.id,
-            sequence: 0,
-            left: request.limit.datagrams.min(cx.config.limits.transfer_datagrams as u16),
-            room: cx.room_in(request.limit.size.into()).max(1),
-        }
-    }
-
-    /// Sends deltas in one datagram. Set `is_complete` if there is nothing more to send.
-    fn send(&mut self, cx: &mut Context, deltas: &[u8], is_complete: bool) {
-        let fragment = self.next_fragment(is_complete);
-        cx.send(&self.path, &Message::Delta(DeltaMessage { fragment, deltas }));
-    }
-
-    /// Splits deltas across several datagrams. If the answer has too few left, it ends there
-    /// instead, and the receiver asks again.
-    fn send_in_pieces(&mut self, cx: &mut Context, deltas: &[u8], is_complete: bool) {
-        let pieces = deltas.chunks(self.room);
-        if deltas.is_empty() || pieces.len() > self.left.into() {
-            self.left = 1;
-            let is_complete = false;
-            self.send(cx, &[], is_complete);
-            return;
-        }
-        let value = ValueId::of(deltas);
-        for (index, bytes) in pieces.enumerate() {
-            let offset = index * self.room;
-            let is_last = offset + bytes.len() == deltas.len();
-            let fragment = self.next_fragment(is_complete && is_last);
-            let piece = Piece { fragment, value, version: 0, ttl: None, offset, bytes };
-            cx.send(&self.path, &Message::Piece(piece));
-        }
-    }
-
-    fn next_fragment(&mut self, is_complete: bool) -> Fragment {
-        let end = if is_complete {
-            End::Complete
-        } else if self.left == 1 {
-            End::LimitReached
-        } else {
-            End::No
-        };
-        let fragment = Fragment { id: self.id, sequence: self.sequence, end };
-        self.sequence += 1;
-        self.left = if is_complete { 0 } else { self.left - 1 };
-        fragment
-    }
 }

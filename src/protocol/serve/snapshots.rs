@@ -9,14 +9,21 @@ use std::net::SocketAddr;
 
 use crate::instant::Instant;
 use crate::member::PeerAddr;
+use crate::protocol::serve::kept::{KEPT_FOR, MAX_KEPT};
 use crate::protocol::state::{Map, Members, Progress, ServedMap};
-use crate::protocol::transfer::server::{KEPT_FOR, MAX_KEPT};
 use crate::protocol::wire::Digest;
+
+/// A transfer that asks for snapshots. A member may run one with transient entries and one without.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Receiver {
+    pub(super) addr: SocketAddr,
+    pub(super) omits_transient: bool,
+}
 
 /// A frozen copy of a map, without the entries that the receiver already had.
 #[derive(Debug)]
 struct Snapshot {
-    receiver: SocketAddr,
+    receiver: Receiver,
     owner: PeerAddr,
     progress: Progress,
     /// `map` contains the entries after this version.
@@ -37,7 +44,7 @@ impl Snapshots {
         &mut self,
         members: &Members,
         now: Instant,
-        receiver: SocketAddr,
+        receiver: Receiver,
         digest: &Digest,
     ) {
         let owner = digest.owner;
@@ -59,7 +66,7 @@ impl Snapshots {
     }
 
     /// The snapshot that answers a request.
-    pub(super) fn get(&self, receiver: SocketAddr, digest: &Digest) -> Option<ServedMap<'_>> {
+    pub(super) fn get(&self, receiver: Receiver, digest: &Digest) -> Option<ServedMap<'_>> {
         let snapshot = self.0.iter().find(|snapshot| snapshot.is_for(receiver, digest.owner))?;
         let start = snapshot.progress.answer_up_to(snapshot.last, &digest.progress);
         // Answering from an earlier version would pass off the missing entries as overwritten.
@@ -83,7 +90,7 @@ impl Snapshots {
 }
 
 impl Snapshot {
-    fn is_for(&self, receiver: SocketAddr, owner: PeerAddr) -> bool {
+    fn is_for(&self, receiver: Receiver, owner: PeerAddr) -> bool {
         self.receiver == receiver && self.owner == owner
     }
 }
@@ -94,5 +101,6 @@ fn entries_after(map: &Map, from: u64) -> Map {
         tail.insert(key, entry.clone());
     }
     tail.owner_version = map.owner_version;
+    tail.omitted = map.omitted.clone();
     tail
 }

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use crate::instant::Instant;
 use crate::protocol::context::Context;
+use crate::protocol::serve::kept::{KEPT_FOR, MAX_KEPT};
 use crate::protocol::state::{Content, Entry, Table};
-use crate::protocol::transfer::server::{KEPT_FOR, MAX_KEPT};
 use crate::protocol::wire::{
     PAGE_BYTES, Page, Query, Ranges, fold_sums, put_shared, put_shared_id,
 };

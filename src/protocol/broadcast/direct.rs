@@ -1,0 +1,171 @@
+//! Chooses the peers that get this node's own changes directly, because the mesh would take them a
+//! long way around.
+//!
+//! With zones, that is one member of each other zone. Without them, the rings know nothing about
+//! the network, so two servers on one switch may have only slow members between them. A node with
+//! slow neighbors therefore pings other members, and links to those on its own network, like the
+//! proximity neighbors in GoCast (Tang, Chang, Ward 2005).
+
+use std::time::Duration;
+
+use log::Level;
+
+use crate::instant::Instant;
+use crate::member::PeerAddr;
+use crate::protocol::clock::Limiter;
+use crate::protocol::context::Context;
+use crate::protocol::path::{LOCAL_ROUND_TRIP, is_much_longer};
+use crate::protocol::ring::Ring;
+use crate::protocol::state::Members;
+
+/// The maximum number of zones to which an owner sends its changes directly.
+const MAX_ZONES: usize = 16;
+/// The maximum number of members on its own network to which it does.
+const MAX_LOCAL: usize = 8;
+/// An owner chooses among this many members. With zones, that also caps how many owners link to any
+/// one member, however small its zone is.
+const CANDIDATES: usize = 48;
+/// The number of intervals between the first two searches. It doubles up to ten times as many.
+const SEARCH_INTERVALS: u32 = 60;
+
+#[derive(Debug)]
+pub(super) enum Direct {
+    /// The candidates are this node's successors on a ring.
+    OtherZones(Ring),
+    Local(Search),
+}
+
+/// The search for members on the local network.
+#[derive(Debug, Default)]
+pub(super) struct Search {
+    found: Vec<PeerAddr>,
+    to_ping: Vec<PeerAddr>,
+    pinged: Vec<Pinged>,
+    /// The neighbors count as slow until this time.
+    needed_until: Instant,
+    /// Whether this node has changed anything since the last search began.
+    has_written: bool,
+    next: Instant,
+    pause: Duration,
+    warnings: Limiter,
+}
+
+#[derive(Debug)]
+struct Pinged {
+    id: u32,
+    peer: PeerAddr,
+    at: Instant,
+}
+
+impl Direct {
+    pub(super) fn new(members: &Members) -> Self {
+        if members.own_zone().is_none() {
+            return Direct::Local(Search { has_written: true, ..Search::default() });
+        }
+        Direct::OtherZones(Ring::new(Ring::SHORTCUTS, members.me(), CANDIDATES, &[], members))
+    }
+
+    /// The choice of zones only changes when the membership does, so that the receivers see no
+    /// gaps.
+    pub(super) fn peers(&self, members: &Members) -> Vec<PeerAddr> {
+        let candidates = match self {
+            Direct::Local(search) => return search.found.clone(),
+            Direct::OtherZones(ring) => ring.successors(),
+        };
+        let mut zones = vec![members.own_zone()];
+        let mut chosen = Vec::new();
+        for peer in candidates {
+            let zone = members.zone(peer);
+            if chosen.len() < MAX_ZONES && !zones.contains(&zone) {
+                zones.push(zone);
+                chosen.push(peer);
+            }
+        }
+        chosen
+    }
+
+    /// Handles a change in a peer's state. Returns whether the choice may have changed.
+    pub(super) fn state_changed(&mut self, cx: &Context, peer: PeerAddr) -> bool {
+        let search = match self {
+            Direct::OtherZones(ring) => return ring.update(peer, &cx.members),
+            Direct::Local(search) => search,
+        };
+        if !cx.members.is_alive(peer) {
+            return search.found.extract_if(.., |found| *found == peer).count() > 0;
+        }
+        if cx.now < search.needed_until && search.to_ping.len() < CANDIDATES {
+            search.to_ping.push(peer);
+        }
+        false
+    }
+
+    pub(super) fn note_own_change(&mut self) {
+        if let Direct::Local(search) = self {
+            search.has_written = true;
+        }
+    }
+}
+
+impl Search {
+    /// Continues the search while at least half of the `neighbors` are slow.
+    pub(super) fn handle_interval(&mut self, cx: &mut Context, neighbors: &[PeerAddr]) {
+        let shortest_pause = cx.config.interval * SEARCH_INTERVALS;
+        let slow = neighbors.iter().filter(|peer| is_slow(cx, **peer)).count();
+        let is_needed = slow > 0 && slow * 2 >= neighbors.len();
+        if is_needed {
+            self.needed_until = cx.now + shortest_pause;
+        } else if cx.now >= self.needed_until {
+            *self = Search { has_written: self.has_written, ..Search::default() };
+            return;
+        }
+        // A slow link may look fast while it is idle.
+        self.to_ping.extend(self.found.extract_if(.., |peer| is_slow(cx, *peer)));
+        if is_needed && cx.now >= self.next && std::mem::take(&mut self.has_written) {
+            self.pause = (self.pause * 2).clamp(shortest_pause, shortest_pause * 10);
+            self.next = cx.now + self.pause;
+            self.to_ping = cx.sample(CANDIDATES);
+        }
+        self.to_ping.retain(|peer| !neighbors.contains(peer) && !self.found.contains(peer));
+        self.pinged.clear();
+        if self.found.len() < MAX_LOCAL {
+            self.ping(cx);
+        } else if !self.to_ping.is_empty() && self.warnings.allows(cx.now, self.pause, 1) {
+            let text = format!(
+                "this node's neighbors are slow or far away, so it sends its changes directly to \
+                 {MAX_LOCAL} members on its own network, but any others may have to wait for them \
+                 to pass through a slow member; give each site's members a `zone`"
+            );
+            cx.out.log(Level::Warn, text);
+        }
+    }
+
+    /// Handles the answer to a ping, and returns whether it has found a member.
+    pub(super) fn handle_answer(&mut self, cx: &mut Context, peer: PeerAddr, id: u32) -> bool {
+        let is_answered = |pinged: &mut Pinged| pinged.id == id && pinged.peer == peer;
+        let Some(pinged) = self.pinged.extract_if(.., is_answered).next() else { return false };
+        let now = cx.now;
+        if now - pinged.at > LOCAL_ROUND_TRIP || !cx.members.is_alive(peer) {
+            return false;
+        }
+        cx.estimate_mut(peer).sample(now, now - pinged.at);
+        let has_room = self.found.len() < MAX_LOCAL;
+        let list = if has_room { &mut self.found } else { &mut self.to_ping };
+        list.push(peer);
+        has_room
+    }
+
+    fn ping(&mut self, cx: &mut Context) {
+        while self.pinged.len() < MAX_LOCAL && !self.to_ping.is_empty() {
+            let peer = self.to_ping.remove(0);
+            let id = cx.rng.u32(..);
+            cx.send_ping(peer, id);
+            self.pinged.push(Pinged { id, peer, at: cx.now });
+        }
+    }
+}
+
+fn is_slow(cx: &Context, peer: PeerAddr) -> bool {
+    let estimate = cx.estimate(peer);
+    let is_far = estimate.current().is_some_and(|it| is_much_longer(it, LOCAL_ROUND_TRIP));
+    is_far || estimate.is_congested(cx.now)
+}

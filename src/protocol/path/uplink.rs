@@ -1,0 +1,197 @@
+//! Keeps what this node sends to many members within what its own uplink carries.
+//!
+//! Each member paces the answers that it asks for, but it can't know how many others are asking,
+//! and the same goes for direct links to many zones. Neither has acks that would tell, so a ping
+//! follows them. It waits in the same queue, and its return shows that they have left,
+//! and how long that took. If it is late, the queue may be at the other end, so the next pings go
+//! to several peers, and only the quickest counts.
+//!
+//! A ping that is lost or has far to go is no reason to stop, so the node may always keep sending
+//! at the rate that the uplink is known to carry.
+
+use std::time::Duration;
+
+use crate::instant::Instant;
+use crate::member::PeerAddr;
+use crate::protocol::path::estimate::{Estimate, MAX_BACKOFF};
+use crate::protocol::path::window::{Delays, Flight, MIN_WINDOW, Window};
+use crate::protocol::wire::SAFE_DATAGRAM;
+
+/// The maximum number of peers that are pinged together.
+const WITNESSES: usize = 4;
+/// The maximum number of attempts whose answers are recognized.
+const MAX_PINGS: usize = 16;
+/// The first window takes 0.6 s at 256 kbit/s, which delays no heartbeat for too long.
+const FIRST_WINDOW: usize = 16 * SAFE_DATAGRAM;
+/// The bytes per second that an uplink is assumed to carry, until it turns out to be slower.
+const SLOWEST_RATE: f32 = 24_000.0;
+
+#[derive(Debug)]
+pub(crate) struct Uplink {
+    window: Window,
+    /// The round trip to the nearest peer while this node was sending little. A path's own estimate
+    /// won't do, because it gets used to a queue that stays.
+    base: Option<Duration>,
+    /// The bytes that may still be in the queue.
+    unconfirmed: usize,
+    /// When they will have left, at the known rate.
+    drained_at: Instant,
+    /// When the first and the last of them were sent, and who got the last.
+    first_sent: Instant,
+    last_sent: Instant,
+    last_receiver: PeerAddr,
+    /// The pings that haven't come back, oldest first.
+    pings: Vec<Pinged>,
+    next_ping: Instant,
+    /// Whether the last ping was late.
+    is_suspect: bool,
+    saturated_until: Instant,
+}
+
+#[derive(Debug)]
+struct Pinged {
+    id: u32,
+    at: Instant,
+    /// What was sent before it.
+    flight: Flight,
+}
+
+impl Default for Uplink {
+    fn default() -> Self {
+        Uplink {
+            window: Window::new(FIRST_WINDOW),
+            base: None,
+            unconfirmed: 0,
+            drained_at: Instant::ZERO,
+            first_sent: Instant::ZERO,
+            last_sent: Instant::ZERO,
+            last_receiver: PeerAddr::LOWEST,
+            pings: Vec::new(),
+            next_ping: Instant::ZERO,
+            is_suspect: false,
+            saturated_until: Instant::ZERO,
+        }
+    }
+}
+
+impl Uplink {
+    pub(crate) fn has_room(&self, now: Instant) -> bool {
+        !self.is_window_full() || now >= self.drained_at
+    }
+
+    fn is_window_full(&self) -> bool {
+        self.unconfirmed >= self.window.size()
+    }
+
+    /// How long the uplink takes to send this much, at most.
+    fn sending_time(&self, now: Instant, bytes: usize) -> Duration {
+        let measured = self.window.sending_time(bytes);
+        let slowest = Duration::from_secs_f32(bytes as f32 / SLOWEST_RATE);
+        if measured.is_zero() {
+            slowest
+        } else if self.is_saturated(now) {
+            measured
+        } else {
+            measured.min(slowest)
+        }
+    }
+
+    /// Whether the uplink has recently had a long queue.
+    pub(crate) fn is_saturated(&self, now: Instant) -> bool {
+        now < self.saturated_until
+    }
+
+    /// The member that got the last datagram.
+    pub(crate) fn last_receiver(&self) -> PeerAddr {
+        self.last_receiver
+    }
+
+    /// Notes that data was sent.
+    pub(crate) fn sent(&mut self, now: Instant, receiver: PeerAddr, bytes: usize) {
+        if self.unconfirmed == 0 {
+            self.first_sent = now;
+        }
+        self.unconfirmed = self.unconfirmed.saturating_add(bytes);
+        self.drained_at = self.drained_at.max(now) + self.sending_time(now, bytes);
+        self.last_sent = now;
+        self.last_receiver = receiver;
+    }
+
+    /// Forgets what must have left by now, whether or not a ping has come back.
+    pub(crate) fn expire(&mut self, now: Instant) {
+        if now >= self.expires() {
+            self.base = None;
+            self.unconfirmed = 0;
+            self.drained_at = now;
+            self.pings = Vec::new();
+        }
+    }
+
+    pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        (!self.has_room(now)).then(|| self.next_ping.min(self.drained_at).min(self.expires()))
+    }
+
+    fn expires(&self) -> Instant {
+        self.last_sent + (MAX_BACKOFF + self.base.unwrap_or_default()) * 2
+    }
+
+    /// A ping is due once the window is half full, and more of them while it is full.
+    pub(crate) fn is_ping_due(&self, now: Instant) -> bool {
+        if self.pings.is_empty() {
+            self.unconfirmed * 2 >= self.window.size()
+        } else {
+            self.is_window_full() && now >= self.next_ping
+        }
+    }
+
+    /// Chooses the receivers of the next ping among `nearest`, which has the quickest peer first.
+    pub(crate) fn witnesses(&self, mut nearest: Vec<PeerAddr>) -> Vec<PeerAddr> {
+        nearest.truncate(if self.pings.is_empty() && !self.is_suspect { 1 } else { WITNESSES });
+        if nearest.is_empty() || (self.pings.len() > 1 && !nearest.contains(&self.last_receiver)) {
+            nearest.push(self.last_receiver);
+        }
+        nearest
+    }
+
+    /// Notes that a ping was sent. `nearest` is the path to the first of its receivers.
+    pub(crate) fn pinged(&mut self, now: Instant, id: u32, nearest: &Estimate) {
+        let flight = Flight { bytes: self.unconfirmed, span: self.last_sent - self.first_sent };
+        self.pings.truncate(MAX_PINGS - 1);
+        self.pings.push(Pinged { id, at: now, flight });
+        self.next_ping = now + nearest.timeout(Duration::ZERO, self.pings.len() as u32);
+    }
+
+    /// Handles the answer to a ping that took this `path`. Returns its round trip if it is the
+    /// first.
+    pub(crate) fn handle_answer(
+        &mut self,
+        now: Instant,
+        id: u32,
+        path: &Estimate,
+    ) -> Option<Duration> {
+        let &Pinged { at, flight, .. } = self.pings.iter().find(|pinged| pinged.id == id)?;
+        self.pings.clear();
+        self.unconfirmed -= flight.bytes;
+        self.first_sent = at;
+        let sample = now - at;
+        let base = self.base.or(path.current().map(|_| path.base())).unwrap_or(sample);
+        let delays = Delays::new(base.min(sample), sample);
+        let was_saturated = self.is_saturated(now);
+        let is_congested = (self.is_suspect || was_saturated) && delays.is_congested;
+        self.is_suspect = delays.is_congested;
+        // Whatever still delays the smallest window isn't this node's doing.
+        let is_smallest = is_congested && self.window.size() == MIN_WINDOW;
+        self.base = Some(if is_smallest { sample } else { delays.base });
+        let size = self.window.size();
+        self.window.adapt(flight, Delays { is_congested, ..delays });
+        self.drained_at = now + self.sending_time(now, self.unconfirmed);
+        if is_congested {
+            self.window.limit_to(flight.bytes / 2);
+            self.saturated_until = now + sample + MAX_BACKOFF;
+        } else if was_saturated {
+            // The limit is near, so this is congestion avoidance (RFC 9002, section 7.3.3).
+            self.window.limit_to(size + MIN_WINDOW);
+        }
+        Some(sample)
+    }
+}

@@ -1,0 +1,158 @@
+//! Congestion control for one direction of a path.
+//!
+//! Random loss says nothing about a link's capacity, so the window follows the delay instead, as in
+//! TCP Vegas (Brakmo, Peterson 1995) and LEDBAT (RFC 6817). Each flight of data shows a rate that
+//! the link can carry, as in BBR (Cardwell et al. 2016). The window grows until a queue forms, and
+//! then shrinks far enough to drain it.
+
+use std::time::Duration;
+
+use crate::protocol::wire::SAFE_DATAGRAM;
+
+/// The smallest window in bytes (RFC 9002, section 7.2).
+pub(crate) const MIN_WINDOW: usize = 2 * SAFE_DATAGRAM;
+/// A window grows to at most this many times what has been seen to get through.
+pub(super) const GROWTH: usize = 4;
+/// The share of a link's rate that is used while its queue drains.
+const DRAIN: f32 = 0.75;
+/// How much faster than the last flight the next one is paced, if there was no queue at all.
+const PROBING_GAIN: f32 = 0.5;
+/// The shortest queue that counts as congestion (RFC 6817, section 2.5).
+const TARGET_QUEUE: Duration = Duration::from_millis(100);
+
+/// Data that was on its way at the same time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Flight {
+    pub(crate) bytes: usize,
+    /// The time from sending the first of it to sending the last.
+    pub(crate) span: Duration,
+}
+
+/// The delays of a path when a flight arrived.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Delays {
+    /// The round trip without any queue.
+    pub(super) base: Duration,
+    /// How long the end of the flight has waited in queues.
+    pub(crate) queued: Duration,
+    /// Whether the queue is too long, and not just for one stray datagram.
+    pub(crate) is_congested: bool,
+}
+
+impl Delays {
+    /// The delays according to a single round trip.
+    pub(super) fn new(base: Duration, round_trip: Duration) -> Delays {
+        let queued = round_trip.saturating_sub(base);
+        Delays { base, queued, is_congested: queued > target_queue(base) }
+    }
+}
+
+/// How much may be in flight.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Window {
+    size: usize,
+    /// The link's rate in bytes per second, or infinity until it is known.
+    rate: f32,
+}
+
+impl Window {
+    pub(super) const fn new(size: usize) -> Self {
+        Window { size, rate: f32::INFINITY }
+    }
+
+    /// The size in bytes.
+    pub(crate) fn size(&self) -> usize {
+        self.size
+    }
+
+    /// Learns from a flight that has arrived. Each flight is judged by its own size, so it does no
+    /// harm to hear about the same queue many times.
+    pub(crate) fn adapt(&mut self, flight: Flight, delays: Delays) {
+        if flight.bytes < MIN_WINDOW {
+            // Any delay is due to other traffic, and says nothing about the rate.
+            return;
+        }
+        let rate = flight.bytes as f32 / (flight.span + delays.queued).as_secs_f32();
+        // An underused window must not grow (RFC 9002, section 7.8).
+        let most = flight.bytes.saturating_mul(GROWTH);
+        // The window is twice what the path holds, because a receiver that asks for one answer at a
+        // time leaves the link idle for a round trip in between.
+        let size_for = |rate: f32, time: Duration| (rate * time.as_secs_f32() * 2.0) as usize;
+        if !delays.is_congested && most >= self.size {
+            // Without a queue, the link may be faster than this. But a burst is a fair first guess.
+            let is_first_guess = self.rate.is_infinite() && flight.span.is_zero();
+            // The emptier the queue, the more the next flight may try (RFC 6817, section 2.4.2).
+            let emptiness = 1.0 - 2.0 * delays.queued.div_duration_f32(target_queue(delays.base));
+            let higher = rate * (1.0 + PROBING_GAIN * emptiness.max(0.0));
+            self.rate = if is_first_guess { rate } else { self.rate.max(higher) };
+            self.size =
+                size_for(rate, delays.base + target_queue(delays.base)).clamp(self.size, most);
+        } else if delays.is_congested {
+            self.rate = rate * DRAIN;
+            self.size = size_for(self.rate, delays.base).clamp(MIN_WINDOW, most);
+        }
+    }
+
+    /// Shrinks the window to `size` bytes, or to the minimum.
+    pub(crate) fn limit_to(&mut self, size: usize) {
+        self.size = self.size.min(size).max(MIN_WINDOW);
+    }
+
+    /// The time that the link needs for this much, or zero until its rate is known.
+    pub(super) fn sending_time(&self, bytes: usize) -> Duration {
+        Duration::from_secs_f32(bytes as f32 / self.rate.max(1.0))
+    }
+
+    /// The time over which a flight of this size should be spread, so that it doesn't fill a queue
+    /// (RFC 9002, section 7.7). It is a little too short, or the rate could never turn out higher.
+    /// If datagrams are being lost, the queue may be too short even for that.
+    pub(super) fn span_for(&self, bytes: usize, base: Duration, is_lossy: bool) -> Duration {
+        let sending_time = self.sending_time(bytes);
+        let lead = if is_lossy { sending_time / 16 } else { target_queue(base) / 2 };
+        sending_time.saturating_sub(lead).min(base * 2)
+    }
+}
+
+/// The longest acceptable wait in a queue. A long path needs more slack, or its window would take
+/// minutes to grow.
+pub(super) fn target_queue(base: Duration) -> Duration {
+    TARGET_QUEUE.max(base / 4)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends a full window at a time over a link with this rate. Returns the longest wait in its
+    /// queue and the share of the time that it was busy, after a few flights to settle.
+    fn fill(bytes_per_second: f32, base_ms: u64) -> (Duration, f32) {
+        let base = Duration::from_millis(base_ms);
+        let mut window = Window::new(16 * SAFE_DATAGRAM);
+        let mut longest = Duration::ZERO;
+        let mut busy = Duration::ZERO;
+        for round in 0..24 {
+            let bytes = window.size();
+            let span = window.span_for(bytes, base, false);
+            let sending_time = Duration::from_secs_f32(bytes as f32 / bytes_per_second);
+            let queued = sending_time.saturating_sub(span);
+            let is_congested = queued > target_queue(base);
+            window.adapt(Flight { bytes, span }, Delays { base, queued, is_congested });
+            if round >= 4 {
+                longest = longest.max(queued);
+                busy += sending_time;
+            }
+        }
+        (longest, busy.div_duration_f32(busy + base * 20))
+    }
+
+    #[test]
+    fn any_link_is_mostly_busy_and_its_queue_stays_short() {
+        for bytes_per_second in [32e3, 125e3, 1.25e6, 12.5e6] {
+            for base_ms in [1, 50, 300, 1_500] {
+                let (queued, busy) = fill(bytes_per_second, base_ms);
+                let most = target_queue(Duration::from_millis(base_ms)).mul_f32(2.01);
+                assert!(queued <= most && busy > 0.6, "{base_ms} ms: {queued:?}, {busy}");
+            }
+        }
+    }
+}

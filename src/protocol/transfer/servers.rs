@@ -1,0 +1,72 @@
+//! Chooses whom to ask. Every member serves every map, but only the owner is sure to have all of
+//! it.
+
+use crate::member::{MemberState, PeerAddr};
+use crate::protocol::context::Context;
+use crate::protocol::path::{Path, is_much_longer};
+use crate::protocol::state::{Member, Members};
+use crate::protocol::transfer::requests::Requests;
+
+/// The member that has announced data, unless it is silent or the owner is much quicker to reach.
+pub(super) fn nearest(cx: &Context, source: Path, owner: PeerAddr) -> Path {
+    let is_poor =
+        cx.estimate(source.peer()).is_silent() || is_much_slower(cx, source.peer(), owner);
+    if is_poor && is_there(&cx.members, owner) { cx.path_to(owner) } else { source }
+}
+
+/// Whether the path to a peer is much slower than the path to another one, which is in good order.
+fn is_much_slower(cx: &Context, peer: PeerAddr, other: PeerAddr) -> bool {
+    let other = cx.estimate(other);
+    let is_in_order =
+        other.current().is_some() && other.timeouts() == 0 && !other.is_congested(cx.now);
+    is_in_order && is_much_longer(cx.estimate(peer).round_trip(), other.round_trip())
+}
+
+/// Another server for a transfer whose server is slow, busy or silent. A request that is only
+/// queued has to stay unless it `may_move`.
+pub(super) fn other(
+    cx: &mut Context,
+    server: &Path,
+    owner: PeerAddr,
+    requests: &Requests,
+    may_move: bool,
+) -> Option<Path> {
+    if is_there(&cx.members, owner) && is_much_slower(cx, server.peer(), owner) {
+        return Some(cx.path_to(owner));
+    }
+    if requests.is_queued() {
+        return if may_move { random(cx) } else { None };
+    }
+    // After unanswered requests, alternate between the owner, which has everything, and random
+    // members, so that the owner isn't swamped.
+    requests.failures()?;
+    let is_owners_turn = is_there(&cx.members, owner) && server.peer() != owner;
+    if is_owners_turn { Some(cx.path_to(owner)) } else { random(cx) }
+}
+
+/// Whether an owner may answer. One that is leaving stays until its peers have its map.
+fn is_there(members: &Members, owner: PeerAddr) -> bool {
+    matches!(members.state(owner), Some(MemberState::Alive | MemberState::Left))
+}
+
+pub(super) fn random(cx: &mut Context) -> Option<Path> {
+    let peer = cx.sample(1).pop()?;
+    Some(cx.path_to(peer))
+}
+
+/// Whether to ask an owner for the rest of its map after `server` has sent everything it has. This
+/// is worthwhile for a map that is arriving for the first time, because under overload, other
+/// members' copies may never be complete. It is also worthwhile if the server `is_stand_in` for the
+/// owner, which may be busy or far away.
+pub(super) fn is_worth_asking(
+    members: &Members,
+    owner: PeerAddr,
+    server: &Path,
+    is_stand_in: bool,
+) -> bool {
+    let is_incomplete = |member: &Member| {
+        member.is_arriving() && member.progress().max_version < member.map().owner_version
+    };
+    let can_be_asked = server.peer() != owner && members.is_alive(owner);
+    can_be_asked && (is_stand_in || members.get(owner).is_some_and(is_incomplete))
+}
