@@ -5,6 +5,7 @@
 //! busy writes n=500,kinds n=50,wan   # rows of your choice
 //! busy churn n=200                   # mass start, restarts, replacements
 //! busy outage n=90,regions=3,runs=5  # one site is cut off (or `crash`es), and returns
+//! busy links rate=80,rtt=1500       # members behind slow links; `links.rs` lists the settings
 //! busy api n=1000,keys=100           # calls; memory is right for the first row only
 //! busy watch n=1000,keys=20          # a watch whose queue has overflowed once
 //! busy readers owners=3 owners=1     # `set` and heartbeats while four threads call `find("")`
@@ -46,6 +47,7 @@
 mod api;
 mod churn;
 mod cluster;
+mod links;
 mod outage;
 mod readers;
 mod targets;
@@ -109,6 +111,8 @@ fn main() -> ExitCode {
     match args[..] {
         [] => writes::table(TABLE),
         ["writes", ref rows @ ..] => writes::table(rows),
+        ["links"] => links::table(links::TABLE),
+        ["links", ref rows @ ..] => links::table(rows),
         ["churn", ref rows @ ..] => run_each(rows, churn::run),
         ["outage", ref rows @ ..] => run_each(rows, outage::run),
         ["api", ref rows @ ..] => run_each(rows, api::calls),
@@ -120,7 +124,7 @@ fn main() -> ExitCode {
         }
         ["targets", ref groups @ ..] => return targets::run(groups),
         _ => {
-            eprintln!("usage: busy [writes|churn|outage|api|watch|readers SETTINGS...]");
+            eprintln!("usage: busy [writes|links|churn|outage|api|watch|readers SETTINGS...]");
             eprintln!("       busy targets [GROUP...]");
             return ExitCode::from(2);
         }
