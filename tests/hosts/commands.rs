@@ -1,7 +1,8 @@
-//! The system's tools `ip`, `nft` and `kill`.
+//! The system's tools `ip`, `nft`, `tc` and `kill`.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 /// Runs `ip` with these arguments, separated by spaces, and returns its output.
 ///
@@ -9,6 +10,16 @@ use std::process::{Command, Stdio};
 /// The error output of `ip`.
 pub fn ip(arguments: &str) -> Result<String, String> {
     run(Command::new("ip").args(arguments.split_whitespace()), "")
+}
+
+/// Limits the rate at which a device sends, and drops what would wait for longer than `queue`.
+///
+/// # Errors
+/// The error output of `tc`.
+pub fn shape(namespace: &str, device: &str, kbits: u32, queue: Duration) -> Result<(), String> {
+    let bucket = format!("tbf rate {kbits}kbit burst 3000 latency {}ms", queue.as_millis());
+    let arguments = format!("-n {namespace} qdisc replace dev {device} root {bucket}");
+    run(Command::new("tc").args(arguments.split_whitespace()), "").map(drop)
 }
 
 /// Runs an `nft` script in a namespace.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::commands::{self, ip, nft};
-use crate::node::{Dump, Figures, Order, Setup};
+use crate::node::{Dump, Figures, Inbox, Order, Setup};
 use crate::process::{Process, Seen};
 use crate::resolver::Resolver;
 
@@ -143,6 +143,23 @@ impl Host {
         let deleted: Option<u64> = self.node().order(&Order::Delete(key.to_owned()));
         assert!(deleted.is_some(), "there was no {key}");
         self.written.remove(key);
+    }
+
+    /// Writes shared keys, all at once.
+    pub fn import(&mut self, entries: BTreeMap<String, String>) {
+        self.node().order(&Order::Import(entries))
+    }
+
+    pub fn subscribe(&mut self) {
+        self.node().order(&Order::Subscribe)
+    }
+
+    pub fn publish(&mut self, count: u64) {
+        self.node().order(&Order::Publish(count))
+    }
+
+    pub fn inbox(&mut self) -> Inbox {
+        self.node().order(&Order::Inbox)
     }
 
     /// Leaves and starts again with this advertised address. Returns whether the peers confirmed

@@ -1,7 +1,7 @@
 //! Tests with real processes on separate hosts. Each node runs in its own network namespace. A
-//! bridge connects the namespaces, and nft rules cause the faults.
+//! bridge connects the namespaces, nft rules cause the faults, and `tc` slows links down.
 //!
-//! They require root on Linux, `ip` and `nft` (Debian: iproute2, nftables), and take minutes:
+//! They require root on Linux, `ip`, `tc` and `nft` (Debian: iproute2, nftables), and take minutes:
 //! ```sh
 //! cargo test --release --test hosts -- --ignored            # all scenarios
 //! cargo test --release --test hosts -- --ignored partition  # those with this in their name
@@ -54,9 +54,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if let Err(problem) = network::prepare() {
-        println!(
-            "SKIPPED: hosts needs root on Linux, `ip` and `nft` (iproute2, nftables): {problem}"
-        );
+        println!("SKIPPED: hosts needs root on Linux, iproute2 and nftables: {problem}");
         return if has("--must-run") { ExitCode::FAILURE } else { ExitCode::SUCCESS };
     }
     KEYED.store(has("--keyed"), Ordering::Relaxed);

@@ -35,8 +35,9 @@ pub fn prepare() -> Result<(), String> {
     let trial = format!("{PREFIX}{}-trial", process::id());
     ip(&format!("netns add {trial}"))?;
     let can_filter = nft(&trial, "table inet trial { }");
+    let can_shape = commands::shape(&trial, "lo", 256, Duration::from_secs(1));
     remove_namespace(&trial);
-    can_filter.map(drop)
+    can_filter.and(can_shape)
 }
 
 pub struct Network {
@@ -89,6 +90,13 @@ impl Network {
     /// Sets the switch `up` or `down`, and with it every link between hosts.
     pub fn set_switch(&self, state: &str) {
         ip(&format!("-n {} link set bridge {state}", self.namespace("switch"))).unwrap();
+    }
+
+    /// Limits a host's link in both directions, each with a queue that holds `queue` of traffic.
+    pub fn slow_down(&self, index: usize, kbits: u32, queue: Duration) {
+        let port = format!("port{}", index + 1);
+        commands::shape(&self.hosts[index].namespace, "eth0", kbits, queue).unwrap();
+        commands::shape(&self.namespace("switch"), &port, kbits, queue).unwrap();
     }
 
     pub fn all(&self) -> Vec<usize> {

@@ -4,10 +4,15 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::{Builder, Config, DetectorConfig, EventFilter, MemberFilter, Node, Subscription};
+use grapevine::{
+    Builder, Config, Delivery, DetectorConfig, EventFilter, MemberFilter, Node, SharedKeys,
+    Subscription, Topic,
+};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// The first argument of a node process.
@@ -16,6 +21,10 @@ pub const ARGUMENT: &str = "--node";
 pub const EVENT: &str = "event ";
 /// The prefix of a line with an answer.
 pub const ANSWER: &str = "answer ";
+/// The only topic.
+const TOPIC: &str = "news";
+/// The length of every message.
+const MESSAGE_BYTES: usize = 100;
 
 /// The settings of a node. The process receives them as JSON.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -36,6 +45,14 @@ pub struct Setup {
 pub enum Order {
     Set(String, String),
     Delete(String),
+    /// Writes these shared keys.
+    Import(BTreeMap<String, String>),
+    /// Starts counting the topic's messages.
+    Subscribe,
+    /// Publishes this many messages.
+    Publish(u64),
+    /// Answered with an [`Inbox`].
+    Inbox,
     /// Answered with a [`Dump`].
     Dump,
     /// Answered with [`Figures`].
@@ -73,6 +90,15 @@ pub struct Figures {
     pub send_errors: u64,
     pub receive_errors: u64,
     pub pauses: u64,
+    pub bytes_sent: u64,
+    pub shared_keys: usize,
+}
+
+/// The messages that a subscriber has received, and those that it was told it had missed.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct Inbox {
+    pub received: u64,
+    pub missed: u64,
 }
 
 /// Runs a node until the input ends.
@@ -80,10 +106,33 @@ pub fn run(args: &[String]) {
     env_logger::init();
     let setup: Setup = serde_json::from_str(&args[0]).expect("a setup");
     let mut node = start(&setup);
+    let inbox = Arc::new(Mutex::new(Inbox::default()));
     for line in std::io::stdin().lines().map_while(Result::ok) {
         match serde_json::from_str(&line).expect("an order") {
             Order::Set(key, value) => answer(&node.set(&key, &value).unwrap()),
             Order::Delete(key) => answer(&node.delete(&key).unwrap()),
+            Order::Import(entries) => {
+                let shared = SharedKeys::new(&node).unwrap();
+                for (key, value) in &entries {
+                    shared.set(key, value).unwrap();
+                }
+                answer(&());
+            }
+            Order::Subscribe => {
+                let deliveries = Topic::new(&node, TOPIC).unwrap().subscribe();
+                let inbox = inbox.clone();
+                std::thread::spawn(move || count_deliveries(&deliveries, &inbox));
+                answer(&());
+            }
+            Order::Publish(count) => {
+                let topic = Topic::new(&node, TOPIC).unwrap();
+                let message = "x".repeat(MESSAGE_BYTES);
+                for _ in 0..count {
+                    topic.publish(&message).unwrap();
+                }
+                answer(&());
+            }
+            Order::Inbox => answer(&*inbox.lock()),
             Order::Dump => answer(&dump(&node)),
             Order::Figures => answer(&figures(&node)),
             Order::Health => answer(&node.health()),
@@ -138,6 +187,15 @@ fn forward_events(events: &Subscription) {
     }
 }
 
+fn count_deliveries(deliveries: &Subscription<Delivery>, inbox: &Mutex<Inbox>) {
+    for delivery in deliveries {
+        match delivery {
+            Delivery::Message(_) => inbox.lock().received += 1,
+            Delivery::Missed { count } => inbox.lock().missed += count,
+        }
+    }
+}
+
 fn dump(node: &Node) -> Dump {
     let peers = node.members(&MemberFilter::all()).into_iter().map(|info| {
         let entries = node.entries(info.peer);
@@ -163,6 +221,8 @@ fn figures(node: &Node) -> Figures {
         send_errors: stats.send_errors,
         receive_errors: stats.receive_errors,
         pauses: stats.pauses,
+        bytes_sent: stats.bytes_sent,
+        shared_keys: stats.shared_keys,
     }
 }
 

@@ -7,6 +7,7 @@ mod cuts;
 mod interfaces;
 mod join;
 mod loss;
+mod slow_links;
 mod stop;
 mod unreachable;
 
@@ -22,6 +23,7 @@ pub type Scenario = (&'static str, fn(&str));
 pub const SCENARIOS: &[Scenario] = &[
     ("partition", cuts::partition),
     ("loss", loss::loss),
+    ("slow-links", slow_links::slow_links),
     ("addresses", addresses::addresses),
     ("taken-over", addresses::taken_over),
     ("one-way-cut", cuts::one_way_cut),
