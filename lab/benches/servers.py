@@ -367,7 +367,11 @@ def topics(cluster):
     stream = Stream(lambda text: cluster.publish(client, text), arrivals)
     yield from footprint(cluster)
     for rate, seconds in (2, 10), (20, 5), (200, 2):
-        yield f"{rate} messages/s: delay (ms)", spread(stream.run(rate, seconds)[0])
+        before = cluster.cpu()
+        delays, _, took = stream.run(rate, seconds)
+        millicores = (cluster.cpu() - before) / took * 1e3
+        yield f"{rate} messages/s: delay (ms)", spread(delays)
+    yield f"{rate} messages/s: CPU per member (millicores)", number(millicores)
     yield "A burst of 5,000 has arrived after (ms)", number(stream.run(1e9, 30, 5_000)[2] * 1e3)
     # This uses up what is left of Grapevine's allowance for bursts.
     stream.run(1e9, 30, 12_000)
