@@ -35,6 +35,7 @@ pub const TABLE: &[&str] = &[
     "rate=80",
     "rate=80,rtt=1500",
     "rate=80,queue=50",
+    "rate=80,loss=30,rtt=100,queue=500",
     "rate=400",
     "rate=3,size=3000",
     "rate=30,size=3000",
