@@ -69,7 +69,8 @@ impl Room {
     /// The room in a subscriber's queue. A sender's whole backlog arrives at once when a partition
     /// heals. Lower limits don't shrink it, because there may be many senders.
     pub(super) fn of_queue(limits: &Limits) -> Room {
-        let (room, usual) = (Room::new(limits), Room::new(&Limits::default()));
+        let room = Room::new(limits);
+        let usual = Room::new(&Limits::default());
         Room { slots: room.slots.max(usual.slots), bytes: room.bytes.max(usual.bytes) }
     }
 

@@ -19,7 +19,7 @@ use crate::{ms, secs};
 
 /// How often the applications act.
 const TICK: Duration = ms(50);
-/// The key that the publisher renews, like that of a service.
+/// A key with a TTL that the publisher keeps renewing.
 const LEASE: &str = "lease";
 const LEASE_TTL: Duration = secs(30);
 const RENEW_EVERY: Duration = secs(10);

@@ -21,7 +21,9 @@ fn put_behind_modem(sim: &Sim, number: u8, round_trip: Duration) {
 
 /// Starts `lan` members on one switch, followed by `slow` members behind modems.
 fn mixed_cluster(sim: &Sim, lan: u8, slow: u8) -> Vec<Member> {
-    (lan..lan + slow).for_each(|number| put_behind_modem(sim, number, ms(50)));
+    for number in lan..lan + slow {
+        put_behind_modem(sim, number, ms(50));
+    }
     cluster(sim, lan + slow)
 }
 
@@ -94,7 +96,8 @@ fn messages_that_fill_a_quarter_of_the_link_all_arrive_despite_an_outage() {
 fn overloaded_member_gets_what_fits_and_keeps_the_publishers_lease() {
     let sim = Sim::new(1);
     let members = mixed_cluster(&sim, 2, 1);
-    let (publisher, slow) = (&members[0].node, &members[2].node);
+    let publisher = &members[0].node;
+    let slow = &members[2].node;
     let messages = news(&members[2]).subscribe();
     let topic = news(&members[0]);
     let events = slow.subscribe(EventFilter::all());
@@ -165,7 +168,9 @@ fn rare_change_leaves_at_once_while_routine_ones_stay_batched() {
     let members = cluster(&sim, 12);
     let chatter = |rounds: std::ops::Range<u32>| {
         for round in rounds {
-            members.iter().for_each(|member| _ = member.node.set("gauge", &round).unwrap());
+            for member in &members {
+                member.node.set("gauge", &round).unwrap();
+            }
             sim.run_for(STEP);
         }
     };
