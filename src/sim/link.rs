@@ -34,12 +34,19 @@ pub struct Link {
     /// The time from one end of the link to the other, on top of the network's own delay. Defaults
     /// to zero.
     pub delay: Duration,
+    /// Whether a policer enforces the rate. Datagrams then pass without waiting, and those that
+    /// wouldn't have fit in the [`queue`](Link::queue) are dropped. Default `false`.
+    pub is_policed: bool,
 }
 
 impl Link {
     /// A link that neither limits nor delays anything. Every host starts with two of these.
-    pub const UNLIMITED: Link =
-        Link { bytes_per_second: None, queue: Duration::from_secs(1), delay: Duration::ZERO };
+    pub const UNLIMITED: Link = Link {
+        bytes_per_second: None,
+        queue: Duration::from_secs(1),
+        delay: Duration::ZERO,
+        is_policed: false,
+    };
 
     /// Sets [`bytes_per_second`](Self::bytes_per_second).
     #[must_use]
@@ -59,6 +66,13 @@ impl Link {
     #[must_use]
     pub const fn with_delay(mut self, delay: Duration) -> Self {
         self.delay = delay;
+        self
+    }
+
+    /// Sets [`Link::is_policed`].
+    #[must_use]
+    pub const fn with_policer(mut self) -> Self {
+        self.is_policed = true;
         self
     }
 }
@@ -85,7 +99,8 @@ impl Queue {
         }
         let sending_time = Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
         self.empty_at = self.empty_at.max(now) + sending_time;
-        Some((self.empty_at - now).saturating_add(link.delay))
+        let waited = if link.is_policed { Duration::ZERO } else { self.empty_at - now };
+        Some(waited.saturating_add(link.delay))
     }
 }
 
