@@ -40,6 +40,8 @@ pub(crate) enum Notice {
     CaughtUp { peer: Path, since: u64, changes: u64 },
     /// This node is about to leave, and has nobody to hand the shared keys to.
     NeedsSuccessor,
+    /// Nobody who has the shared keys has been heard from for a long time, and some are missing.
+    LostTouch,
     /// This node is ready, although it hasn't heard from any peer that was.
     StartedCluster,
     /// A peer has become alive, or is no longer alive.
@@ -118,6 +120,10 @@ pub(crate) struct Context {
     pub(crate) headway: Option<Headway>,
     pub(crate) estimates: Estimates,
     pub(crate) uplink: Uplink,
+    /// Whether even the path to the nearest peer has had a long queue lately.
+    pub(crate) has_slow_link: bool,
+    /// Until this time, the answers to this node's requests count as filling its downlink.
+    pub(crate) downlink_full_until: Instant,
     pub(crate) tokens: Tokens,
     /// Set while a datagram is being handled.
     pub(crate) reply_budget: Option<ReplyBudget>,
@@ -159,6 +165,8 @@ impl Context {
             round_trip: RoundTrip::UNKNOWN,
             estimates: Estimates::default(),
             uplink: Uplink::default(),
+            has_slow_link: false,
+            downlink_full_until: Instant::ZERO,
             tokens: Tokens::new([rng.u64(..), rng.u64(..)]),
             reply_budget: None,
             seal: Arc::default(),
@@ -308,6 +316,15 @@ impl Context {
             contact.bytes_sent += sent as u64;
         }
         sent
+    }
+
+    /// Sends a request. Losing it would leave the path idle until its timeout, so on a lossy path it
+    /// goes out twice. The receiver's replay window drops the second copy.
+    pub(crate) fn send_request(&mut self, path: &Path, request: &Message<'_>) {
+        self.send(path, request);
+        if path.is_validated && self.estimate(path.peer()).is_lossy() {
+            self.send(path, request);
+        }
     }
 
     /// Sends as many records as fit in one datagram, and returns how many were sent.

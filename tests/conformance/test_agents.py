@@ -117,7 +117,7 @@ class FutureMember(WatchedMember):
     def extend(self, item):
         fields = item._asdict()
         if "flags" in fields:
-            fields["flags"] = (fields["flags"] or 0) | 64
+            fields["flags"] = (fields["flags"] or 0) | 128
         unknown = [None, True, -7, "text", b"bytes", 1.5, {"nested": [1]}]
         layouts = {"records": wire.Record, "deltas": wire.Delta, "entries": wire.Entry}
         for name in fields.keys() & layouts.keys():

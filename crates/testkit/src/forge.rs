@@ -100,6 +100,7 @@ impl Forger<'_> {
             fingerprint: 0,
             is_joining: false,
             is_answer: false,
+            has_slow_link: false,
             table_sum: 0,
         }))
     }

@@ -230,6 +230,7 @@ impl Liar {
                 fingerprint: number,
                 is_joining: number & 1 == 1,
                 is_answer: number & 2 == 2,
+                has_slow_link: false,
                 table_sum: number,
             }),
             2 => Message::Report(Report { peer: about.peer, counter: number, age: Duration::ZERO }),
@@ -462,6 +463,7 @@ impl Liar {
                 Message::Rumor(Rumor {
                     acks: &acks,
                     is_behind: self.rng.bool(),
+                    is_congested: self.rng.bool(),
                     ack_tenths: self.rng.u8(..16),
                     ..Rumor::default()
                 })
@@ -591,6 +593,7 @@ impl Intruder for Liar {
             fingerprint: self.number(),
             is_joining: false,
             is_answer: false,
+            has_slow_link: false,
             table_sum: self.number(),
         };
         let datagram = self.encode(to, &Message::Heartbeat(heartbeat));

@@ -114,6 +114,8 @@ pub(super) struct Link {
     /// What the neighbor has last said about itself, and until when that counts.
     lag: Lag,
     lag_until: Instant,
+    /// Until this time, the neighbor's link counts as full.
+    congested_until: Instant,
 }
 
 impl Link {
@@ -136,6 +138,7 @@ impl Link {
             is_blocked_by_shared: false,
             lag: Lag::default(),
             lag_until: cx.now,
+            congested_until: Instant::ZERO,
         }
     }
 
@@ -175,6 +178,11 @@ impl Link {
         self.role == Role::Direct && self.leads_to_another_zone
     }
 
+    /// Whether its rumors count toward the uplink's window.
+    pub(super) fn waits_for_uplink(&self, cx: &Context) -> bool {
+        self.is_direct_to_zone() || cx.estimate(self.peer).is_remote()
+    }
+
     /// Whether this is one of the few links between two zones, and it has stopped working.
     pub(super) fn is_broken_bridge(&self) -> bool {
         self.leads_to_another_zone && self.timeouts >= BROKEN_AFTER
@@ -208,7 +216,7 @@ impl Link {
     /// Whether the window has room for another rumor.
     pub(super) fn is_open(&self, cx: &Context) -> bool {
         let has_id = self.sent.len() < MAX_SENT || !self.sent[0].is_in_flight();
-        let is_uplink_full = self.is_direct_to_zone() && !cx.uplink.has_room(cx.now);
+        let is_uplink_full = self.waits_for_uplink(cx) && !cx.uplink.has_room(cx.now);
         has_id
             && !is_uplink_full
             && self.in_flight < cx.estimate(self.peer).outgoing.size().min(MAX_WINDOW)
@@ -230,7 +238,10 @@ impl Link {
     ) -> usize {
         let now = cx.now;
         let estimate = cx.estimate(self.peer);
-        let is_lazy = estimate.is_congested(now) || self.lag(now).is_behind;
+        let is_lazy = estimate.is_congested(now)
+            || now < self.congested_until
+            || self.lag(now).is_behind
+            || cx.uplink.is_saturated(now);
         if is_lazy {
             self.next_announcement = now + estimate.round_trip() * 2;
         }
@@ -314,7 +325,8 @@ impl Link {
         self.ack_at = None;
         self.last_sent = cx.now;
         let Lag { is_behind, is_behind_receiver } = lag;
-        let rumor = Rumor { is_behind, is_behind_receiver, acks: &acks, ..rumor };
+        let is_congested = cx.now < cx.downlink_full_until;
+        let rumor = Rumor { is_behind, is_behind_receiver, is_congested, acks: &acks, ..rumor };
         cx.send(&cx.path_to(self.peer), &Message::Rumor(rumor))
     }
 
@@ -332,6 +344,8 @@ impl Link {
             // A neighbor only repeats this when something wakes it, such as an answer.
             self.lag_until = now + BACKLOG_AFTER + cx.estimate(self.peer).base();
         }
+        let cycle = || cx.estimate(self.peer).congestion_cycle();
+        self.congested_until = if rumor.is_congested { now + cycle() } else { now };
         for (id, delay) in rumor.acks().flatten() {
             self.handle_ack(cx, id, delay);
         }
@@ -387,7 +401,7 @@ impl Link {
             }
             let estimate = cx.estimate_mut(self.peer);
             estimate.timed_out(now, sent.at);
-            estimate.count_losses(1, 1);
+            estimate.count_lost_rumor(now, sent.flight);
             self.timeouts = estimate.timeouts();
             if self.timeouts > MAX_TIMEOUTS {
                 self.queue = Queue::default();

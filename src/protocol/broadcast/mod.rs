@@ -29,7 +29,7 @@ use crate::member::{MemberState, PeerAddr};
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Urgency};
 use crate::protocol::output::Output;
-use crate::protocol::path::Sender;
+use crate::protocol::path::{Estimate, Sender};
 use crate::protocol::ring::Ring;
 use crate::protocol::state::Members;
 use crate::protocol::wire::{Deltas, Message, Ping, Rumor, put_ack};
@@ -115,8 +115,12 @@ impl Broadcast {
         }
     }
 
-    /// Looks for members on the local network, if the neighbors are slow.
+    /// Judges this node's link, and looks for members on the local network if the neighbors are
+    /// slow.
     pub(super) fn handle_interval(&mut self, cx: &mut Context) {
+        let paths = self.links.iter().map(|link| cx.estimate(link.peer));
+        let nearest = paths.filter(|path| path.current().is_some()).min_by_key(Estimate::base);
+        cx.has_slow_link = nearest.is_some_and(|path| path.is_slow_link(cx.now));
         let neighbors: Vec<PeerAddr> = self.neighbors().map(|link| link.peer).collect();
         if let Direct::Local(search) = &mut self.direct {
             search.handle_interval(cx, &neighbors);
@@ -426,8 +430,8 @@ impl Broadcast {
             self.advance_pacers(now, link.queue.contents(due), &mut cx.rng);
             let link = &mut self.links[index];
             let size = link.send(cx, &mut self.ids, due, lag(link.peer));
-            if link.is_direct_to_zone() {
-                cx.uplink.sent(now, link.peer, size);
+            if link.waits_for_uplink(cx) {
+                cx.uplink.sent_rumor(now, link.peer, size);
             }
             self.charge_budget(now, &cx.config, size);
             // Move the link to the back, so that links take turns if the budget doesn't cover them
@@ -446,6 +450,9 @@ impl Broadcast {
             return;
         }
         let queue = std::mem::take(&mut self.shortcuts);
+        if !queue.has_records() && cx.uplink.is_saturated(cx.now) {
+            return;
+        }
         self.advance_pacers(cx.now, queue.contents(due), &mut cx.rng);
         let neighbors: Vec<PeerAddr> = self.neighbors().map(|link| link.peer).collect();
         let size = shortcuts::send_to_random(cx, queue, &neighbors, self.is_cut_off());

@@ -202,7 +202,7 @@ impl Core {
         cx.estimates.drop_unused(cx.now);
         self.broadcast.handle_interval(cx);
         self.transfers.handle_interval(cx);
-        self.repair.handle_interval(cx.now, &cx.table);
+        self.repair.handle_interval(cx);
         self.server.handle_interval(cx.now, &cx.config.limits);
         if let Some(saver) = &mut self.saver {
             saver.warn_if_stuck(cx.now, &mut cx.out);
@@ -397,6 +397,7 @@ impl Core {
             Message::Report(report) => self.observers.handle_report(cx, sender, report),
             Message::Ping(ping) => {
                 self.pings.handle(cx, sender, *ping);
+                self.round_trip_check.handle_ping(cx, sender.peer, *ping);
                 self.broadcast.handle_ping(cx, sender, *ping);
             }
             // After a pause, their ages are wrong. They will be sent again.
@@ -447,7 +448,6 @@ impl Core {
         }
         let peer = sender.peer;
         self.observers.handle_heartbeat(cx, peer, heartbeat);
-        self.round_trip_check.handle_heartbeat(cx, peer, heartbeat);
         self.name_conflicts.handle_heartbeat(cx, peer);
         self.joiner.handle_heartbeat(cx, peer, heartbeat);
         self.repair.handle_heartbeat(cx, sender, heartbeat, self.joiner.is_joining());
@@ -560,6 +560,7 @@ impl Core {
                 Notice::CaughtUp { peer, since, changes } => {
                     self.receipts.send(cx, &peer, since, changes);
                 }
+                Notice::LostTouch => self.joiner.search_again(),
                 Notice::NeedsSuccessor => self.joiner.look_for_members(cx),
                 Notice::StartedCluster => self.observers.announce_readiness(cx),
                 Notice::StateChanged(peer) => {

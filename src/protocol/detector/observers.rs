@@ -35,6 +35,8 @@ const MIN_PROBE_GAP: Duration = Duration::from_millis(10);
 /// A silent member is reported after this many unanswered probes, or earlier if another observer
 /// confirms the silence.
 const UNANSWERED: u8 = 3;
+/// A member may take up to this many intervals to answer a probe.
+const ANSWER_INTERVALS: u32 = 2;
 /// The number of random members that probe a silent member on an observer's behalf, as in SWIM (Das
 /// et al. 2002, section 3.1).
 const RELAYS: usize = 2;
@@ -68,6 +70,34 @@ struct Observed {
     /// Whether this node started probing the member without being one of its observers.
     is_swept: bool,
     probes: Probes,
+    answer_time: AnswerTime,
+    /// Whether it or this node is behind a slow link, whose queue can hold up heartbeats.
+    has_slow_link: bool,
+}
+
+/// Measures how long a member takes to answer a probe.
+#[derive(Debug, Default)]
+struct AnswerTime {
+    /// A lost probe makes a sample too long, so the shortest counts.
+    shortest: Option<Duration>,
+    last_probe: Option<Instant>,
+    timed_probe: Option<Instant>,
+}
+
+impl AnswerTime {
+    /// Answers don't say which probe they belong to, so a probe is timed only if any earlier ones
+    /// are more than `longest` ago (Karn's rule: RFC 6298, section 3).
+    fn probed(&mut self, awake: Instant, longest: Duration) {
+        if self.last_probe.replace(awake).is_none_or(|last| awake - last > longest) {
+            self.timed_probe = Some(awake);
+        }
+    }
+
+    fn answered(&mut self, awake: Instant, longest: Duration) {
+        if let Some(sent) = self.timed_probe.take() {
+            self.shortest = Some(self.shortest.unwrap_or(longest).min(awake - sent));
+        }
+    }
 }
 
 impl Observed {
@@ -80,6 +110,7 @@ impl Observed {
 /// The probes sent to a member since its last sign of life.
 #[derive(Clone, Copy, Debug, Default)]
 struct Probes {
+    first: Instant,
     last: Instant,
     count: u8,
     /// The number of consecutive probes after which this node heard from no one at all.
@@ -173,8 +204,21 @@ impl Observers {
         for observer in self.ring.successors() {
             cx.send(&cx.path_to(observer).bare(), &heartbeat);
         }
+        if cx.stats.heartbeats.is_multiple_of(REPORT_MEMORY.into()) {
+            self.measure_distant_members(cx);
+        }
         let memory = cx.config.interval * REPORT_MEMORY;
         self.reported.retain(|reported| cx.awake - reported.at < memory);
+    }
+
+    /// Probes the members whose round trips may delay a report, in case they were only slow once.
+    fn measure_distant_members(&mut self, cx: &mut Context) {
+        for observed in &mut self.observed {
+            if observed.answer_time.shortest > Some(cx.config.interval / 4) {
+                observed.answer_time.probed(cx.awake, cx.config.interval * ANSWER_INTERVALS);
+                cx.send_probe(observed.peer);
+            }
+        }
     }
 
     /// Sends an extra heartbeat to a few peers, which may be waiting for this node to be ready. It
@@ -195,6 +239,7 @@ impl Observers {
             fingerprint: cx.members.fingerprint(),
             is_joining: cx.may_lack_state(),
             is_answer: false,
+            has_slow_link: cx.has_slow_link,
             table_sum: cx.table.sum(),
         }
     }
@@ -301,6 +346,8 @@ impl Observers {
             relay: None,
             is_swept: !self.is_observer_of(peer),
             probes: Probes::default(),
+            answer_time: AnswerTime::default(),
+            has_slow_link: false,
         });
     }
 
@@ -359,6 +406,12 @@ impl Observers {
             self.only_answers_since = None;
         } else if self.gets_only_answers(cx.awake) {
             self.warn_of_wrong_address(cx.now, cx.me(), &mut cx.out);
+        }
+        if let Some(observed) = self.get_mut(peer) {
+            observed.has_slow_link = heartbeat.has_slow_link || cx.has_slow_link;
+            if is_answer {
+                observed.answer_time.answered(cx.awake, cx.config.interval * ANSWER_INTERVALS);
+            }
         }
         self.note_sign_of_life(peer, SignOfLife { counter, at: cx.awake, relay: None, is_answer });
         let report = Message::Report(Report { peer, counter, age: Duration::ZERO });
@@ -574,6 +627,8 @@ impl Observers {
         observed.detector.skip_interval();
         observed.probes = Probes::default();
         observed.patience = patience;
+        // The route may have become longer.
+        observed.answer_time.shortest = None;
         if !self.is_observer_of(peer) {
             self.stop_observing(peer);
         }
@@ -590,6 +645,10 @@ fn probe(
 ) {
     let peer = observed.peer;
     let earlier = observed.probes;
+    if earlier.count == 0 {
+        observed.probes.first = cx.awake;
+    }
+    observed.answer_time.probed(cx.awake, cx.config.interval * ANSWER_INTERVALS);
     observed.probes.last = cx.awake;
     observed.probes.count = earlier.count.saturating_add(1);
     if earlier.count == 0 || cx.awake < asks_others_from {
@@ -675,14 +734,15 @@ impl Timeouts {
     }
 
     /// When to report a member. A confirmed silence is reported early, so that the suspicion ends
-    /// just as φ reaches the threshold.
+    /// just as φ reaches the threshold. But a distant member needs time to answer its probes, or a
+    /// single lost heartbeat would make it fail.
     fn reports_at(&self, observed: &Observed) -> Instant {
-        let deadline = self.fails_at(observed) + observed.patience;
-        if observed.probes.is_confirmed {
-            deadline - shortest_suspicion(self.interval)
-        } else {
-            deadline
-        }
+        let queue = self.interval * if observed.has_slow_link { ANSWER_INTERVALS } else { 0 };
+        let deadline = self.fails_at(observed) + observed.patience + queue;
+        let is_confirmed = observed.probes.is_confirmed;
+        let lead = if is_confirmed { shortest_suspicion(self.interval) } else { Duration::ZERO };
+        let round_trip = observed.answer_time.shortest.unwrap_or_default();
+        (deadline - lead).max(observed.probes.first + round_trip * 2)
     }
 
     fn fails_at(&self, observed: &Observed) -> Instant {

@@ -1,7 +1,7 @@
 //! Keeps the round-trip estimate up to date in a quiet cluster.
 //!
 //! The length of a suspicion depends on this estimate, but heartbeats get no reply, so they can't
-//! measure it. Without these probes, one spell of congestion would permanently slow down failure
+//! measure it. Without these pings, one spell of congestion would permanently slow down failure
 //! detection in a quiet cluster. A node with a zone needs them even in a busy cluster, because its
 //! neighbors are close by and their acks say nothing about other zones.
 
@@ -11,20 +11,20 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::detector::suspicion::shortest_suspicion;
-use crate::protocol::wire::Heartbeat;
+use crate::protocol::wire::Ping;
 
 /// The number of intervals between checks. They add about 2% to the heartbeat traffic.
 const PERIOD: u32 = 30;
 /// The period for a node with a zone, which gets hardly any other samples.
 const PERIOD_IN_A_ZONE: u32 = 10;
-/// An answer that takes longer than this probably belongs to a different probe.
+/// An answer that takes longer than this has probably sat in the socket during a pause.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// Measures the round trip to a random peer from time to time.
 #[derive(Debug, Default)]
 pub(crate) struct RoundTripCheck {
     /// `None` as long as the network has always been fast, so a local cluster without zones sends
-    /// no probes. Once they have begun they continue, because a few samples from nearby peers
+    /// no pings. Once they have begun they continue, because a few samples from nearby peers
     /// don't prove that all peers are near.
     due: Option<Instant>,
     /// The last check, until it is answered.
@@ -35,6 +35,7 @@ pub(crate) struct RoundTripCheck {
 
 #[derive(Clone, Copy, Debug)]
 struct Check {
+    id: u32,
     peer: PeerAddr,
     sent: Instant,
 }
@@ -53,8 +54,9 @@ impl RoundTripCheck {
         let alive = |peer| cx.members.is_alive(peer);
         let farthest = is_in_doubt.then(|| cx.estimates.farthest(alive)).flatten();
         if let Some(peer) = farthest.or_else(|| cx.sample(1).pop()) {
-            cx.send_probe(peer);
-            self.pending = Some(Check { peer, sent: cx.now });
+            let id = cx.rng.u32(..);
+            cx.send_ping(peer, id);
+            self.pending = Some(Check { id, peer, sent: cx.now });
             let period = if has_zone { PERIOD_IN_A_ZONE } else { PERIOD };
             self.due = Some(cx.now + cx.config.interval * period);
         }
@@ -63,14 +65,9 @@ impl RoundTripCheck {
     /// Handles the answer to a check. If the estimate is far off, checks again in the next
     /// interval. That check goes to the farthest peer, because some peers may simply be much nearer
     /// than others.
-    pub(crate) fn handle_heartbeat(
-        &mut self,
-        cx: &mut Context,
-        peer: PeerAddr,
-        heartbeat: &Heartbeat,
-    ) {
+    pub(crate) fn handle_ping(&mut self, cx: &mut Context, peer: PeerAddr, ping: Ping) {
         let Some(check) = self.pending else { return };
-        if !heartbeat.is_answer || check.peer != peer {
+        if !ping.is_answer || ping.id != check.id || peer != check.peer {
             return;
         }
         self.pending = None;

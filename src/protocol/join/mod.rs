@@ -386,6 +386,11 @@ impl Joiner {
         self.offline_at = self.offline_at.max(Some(now + Duration::from_secs(1)));
     }
 
+    /// Looks for the cluster again, because only other newcomers are left of it.
+    pub(super) fn search_again(&mut self) {
+        self.initial.search_again();
+    }
+
     /// Notes that a member has answered, or is trying to reach this node. On a bad network, a join
     /// takes many attempts.
     pub(super) fn contacted(&mut self, now: Instant) {

@@ -4,7 +4,7 @@
 //! Searching ──agrees on the members──▶ Entries ──▶ Values ──▶ Done
 //!   ▲  │                                  │          │         ▲
 //!   │  └── this node is a seed, and nobody answered ─┼─────────┘
-//!   └─────────── all peers have failed ───┴──────────┘
+//!   └── all peers with the state are gone ┴──────────┘
 //! ```
 
 use std::net::SocketAddr;
@@ -116,6 +116,12 @@ impl Join {
     /// Ends the join without a cluster, or because another join has found one.
     pub(super) fn end(&mut self) {
         self.phase = Phase::Done;
+    }
+
+    pub(super) fn search_again(&mut self) {
+        if !self.is_done() {
+            self.phase = Phase::Searching;
+        }
     }
 
     /// Restarts the wait for the seeds, because they haven't had a chance to answer.

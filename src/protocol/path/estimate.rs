@@ -6,7 +6,9 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::path::round_trip::{MIN_LATENESS, RoundTrip};
-use crate::protocol::path::window::{Delays, GROWTH, MIN_WINDOW, Window, target_queue};
+use crate::protocol::path::window::{
+    Delays, Flight, GROWTH, MIN_WINDOW, SLOWEST_RATE, Window, target_queue,
+};
 use crate::protocol::wire::SAFE_DATAGRAM;
 
 /// The first window for rumors. It is small, because a neighbor's address could be forged to point
@@ -104,17 +106,31 @@ impl Estimate {
         // A short queue overflows before it gets long. Unlike random loss, that does come with some
         // delay (TCP Veno: Fu, Liew 2003).
         let may_overflow = self.loss > MUCH_LOSS && queue.current() > queue.base + MIN_LATENESS;
+        let delays = Delays { base: queue.base, queued: sample - queue.base, is_congested };
         if is_congested || may_overflow {
-            // This outlasts the time that the queue takes to drain and to fill again.
-            self.congested_until = now + self.round_trip.mean() * PATIENCE + MAX_BACKOFF;
+            self.congested_until = now + self.congestion_cycle();
         }
-        Delays { base: queue.base, queued: sample - queue.base, is_congested }
+        delays
+    }
+
+    /// This outlasts the time that a queue takes to drain and to fill again.
+    pub(crate) fn congestion_cycle(&self) -> Duration {
+        self.round_trip() * PATIENCE + MAX_BACKOFF
     }
 
     /// Notes that some of the datagrams that were `sent` were `lost`.
     pub(crate) fn count_losses(&mut self, lost: usize, sent: usize) {
         let samples = LOSS_SAMPLES.max(sent) as f32;
         self.loss += (lost as f32 - self.loss * sent as f32) / samples;
+    }
+
+    /// Notes that the last rumor of a flight was lost. A policer causes no delay, so if much is
+    /// being sent to a remote peer and much of it is lost, the path counts as congested.
+    pub(crate) fn count_lost_rumor(&mut self, now: Instant, flight: Flight) {
+        self.count_losses(1, 1);
+        if self.is_remote() && self.is_lossy() && flight.bytes >= MIN_WINDOW {
+            self.congested_until = now + self.congestion_cycle();
+        }
     }
 
     /// Whether many of the recent datagrams were lost, for whatever reason.
@@ -140,6 +156,16 @@ impl Estimate {
     /// Whether the path has recently had a long queue.
     pub(crate) fn is_congested(&self, now: Instant) -> bool {
         now < self.congested_until
+    }
+
+    /// Whether the path leaves the local network.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.base() > LOCAL_ROUND_TRIP
+    }
+
+    /// Whether it does, and has been congested within the last few minutes.
+    pub(crate) fn is_slow_link(&self, now: Instant) -> bool {
+        self.is_remote() && self.is_congested(now - KEPT_FOR)
     }
 
     /// How much later than usual a datagram has to be to count as lost.
@@ -200,12 +226,32 @@ impl Estimate {
 
     /// The time over which the peer should spread an answer of this size.
     pub(crate) fn span_for(&self, bytes: usize) -> Duration {
-        self.incoming.span_for(bytes, self.base(), self.is_lossy())
+        self.incoming.span_for(bytes, self.turnaround(), self.is_lossy())
+    }
+
+    /// Adapts the incoming window to an answer.
+    pub(crate) fn answered(&mut self, flight: Flight, delays: Delays) {
+        self.incoming.adapt(flight, Delays { base: self.turnaround(), ..delays });
+    }
+
+    /// How long the path is idle between two answers. Loss makes many of them end with a timeout.
+    fn turnaround(&self) -> Duration {
+        let timeout = self.lateness().min(MAX_BACKOFF / 4);
+        if self.is_lossy() { self.base() + timeout } else { self.base() }
     }
 
     /// A generous estimate of the time that it takes to fetch this much.
     pub(crate) fn time_for(&self, bytes: usize) -> Duration {
         self.incoming.sending_time(bytes) * 2
+    }
+
+    /// About how many bytes per second this node could fetch, or 0 if it can't tell.
+    pub(crate) fn throughput(&self) -> f32 {
+        if self.queue.is_none() || self.is_silent() {
+            return 0.0;
+        }
+        let size = self.incoming.size();
+        size as f32 / (self.base() + self.incoming.sending_time(size)).as_secs_f32().max(1e-3)
     }
 
     /// Whether the path is slow, or hasn't been shown to be fast.
@@ -278,7 +324,8 @@ impl Estimates {
 
     /// How many more bytes this node may ask a peer for.
     ///
-    /// What limits several narrow paths is probably this node's own link, so they share a window.
+    /// What limits several narrow paths is probably this node's own link, so they share a window. It
+    /// holds at least what the slowest link carries in a round trip.
     pub(crate) fn room(&self, now: Instant, peer: PeerAddr) -> usize {
         let estimate = self.get(peer, RoundTrip::UNKNOWN);
         let room = estimate.incoming.size().saturating_sub(estimate.requested);
@@ -288,7 +335,9 @@ impl Estimates {
         let all = self.0.iter().map(|kept| &kept.estimate);
         let narrow = all.filter(|other| other.is_narrow(now) && !other.is_silent());
         let requested = narrow.map(|other| other.requested).sum();
-        let shared = estimate.incoming.size().max(SHARED_INCOMING).saturating_sub(requested);
+        let slowest = (SLOWEST_RATE * estimate.base().as_secs_f32()) as usize;
+        let shared = estimate.incoming.size().max(SHARED_INCOMING).max(slowest);
+        let shared = shared.saturating_sub(requested);
         // Without any sign of trouble, a path needn't wait for the others.
         let is_idle = estimate.requested == 0 && !estimate.is_congested(now);
         room.min(shared).max(if is_idle { MIN_WINDOW } else { 0 })
@@ -300,6 +349,18 @@ impl Estimates {
         eligible.max_by_key(|kept| kept.estimate.current()).map(|kept| kept.peer)
     }
 
+    /// The peer with the shortest current round trip, among those that `is_eligible`.
+    pub(crate) fn nearest(&self, is_eligible: impl Fn(PeerAddr) -> bool) -> Option<PeerAddr> {
+        let eligible = self.0.iter().filter(|kept| is_eligible(kept.peer));
+        eligible.filter_map(|kept| Some((kept.estimate.current()?, kept.peer))).min().map(|it| it.1)
+    }
+
+    /// The peer with the highest throughput, among those that `is_eligible`.
+    pub(crate) fn fastest(&self, is_eligible: impl Fn(PeerAddr) -> bool) -> Option<PeerAddr> {
+        let eligible = self.0.iter().filter(|kept| is_eligible(kept.peer));
+        eligible.max_by_key(|kept| kept.estimate.throughput() as u64).map(|kept| kept.peer)
+    }
+
     pub(crate) fn drop_unused(&mut self, now: Instant) {
         self.0.retain(|kept| now - kept.used < KEPT_FOR);
         self.0.shrink_to_fit();
@@ -309,8 +370,7 @@ impl Estimates {
     /// begin with the smallest window (RFC 9040, section 7).
     fn first_estimate(&self, guess: RoundTrip, now: Instant) -> Estimate {
         let all = self.0.iter().map(|kept| &kept.estimate);
-        let distant =
-            all.filter(|it| it.base() > LOCAL_ROUND_TRIP && it.congested_until == Instant::ZERO);
+        let distant = all.filter(|it| it.is_remote() && it.congested_until == Instant::ZERO);
         let proven = distant.map(|it| it.incoming.size() / GROWTH).max().unwrap_or(0);
         let incoming = Window::new(proven.clamp(FIRST_INCOMING, MAX_INHERITED));
         Estimate { incoming, ..Estimate::new(guess, now) }

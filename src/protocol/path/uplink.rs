@@ -1,9 +1,8 @@
 //! Keeps what this node sends to many members within what its own uplink carries.
 //!
 //! Each member paces the answers that it asks for, but it can't know how many others are asking,
-//! and the same goes for direct links to many zones. Neither has acks that would tell, so a ping
-//! follows them. It waits in the same queue, and its return shows that they have left,
-//! and how long that took. If it is late, the queue may be at the other end, so the next pings go
+//! and each link knows only its own rumors. So a ping follows them all. It waits in the same queue,
+//! and its return shows that they have left, and how long that took. If it is late, the queue may be at the other end, so the next pings go
 //! to several peers, and only the quickest counts.
 //!
 //! A ping that is lost or has far to go is no reason to stop, so the node may always keep sending
@@ -14,7 +13,9 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::path::estimate::{Estimate, MAX_BACKOFF};
-use crate::protocol::path::window::{Delays, Flight, MIN_WINDOW, Window};
+use crate::protocol::path::window::{
+    Delays, Flight, MIN_WINDOW, SLOWEST_RATE, Window, target_queue,
+};
 use crate::protocol::wire::SAFE_DATAGRAM;
 
 /// The maximum number of peers that are pinged together.
@@ -23,8 +24,9 @@ const WITNESSES: usize = 4;
 const MAX_PINGS: usize = 16;
 /// The first window takes 0.6 s at 256 kbit/s, which delays no heartbeat for too long.
 const FIRST_WINDOW: usize = 16 * SAFE_DATAGRAM;
-/// The bytes per second that an uplink is assumed to carry, until it turns out to be slower.
-const SLOWEST_RATE: f32 = 24_000.0;
+/// An uplink counts as saturated for as long as it needs to send this much, within limits.
+const SATURATED_BYTES: usize = 256 * SAFE_DATAGRAM;
+const LONGEST_SATURATION: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Uplink {
@@ -84,7 +86,7 @@ impl Uplink {
     }
 
     /// How long the uplink takes to send this much, at most.
-    fn sending_time(&self, now: Instant, bytes: usize) -> Duration {
+    pub(crate) fn sending_time(&self, now: Instant, bytes: usize) -> Duration {
         let measured = self.window.sending_time(bytes);
         let slowest = Duration::from_secs_f32(bytes as f32 / SLOWEST_RATE);
         if measured.is_zero() {
@@ -101,11 +103,6 @@ impl Uplink {
         now < self.saturated_until
     }
 
-    /// The member that got the last datagram.
-    pub(crate) fn last_receiver(&self) -> PeerAddr {
-        self.last_receiver
-    }
-
     /// Notes that data was sent.
     pub(crate) fn sent(&mut self, now: Instant, receiver: PeerAddr, bytes: usize) {
         if self.unconfirmed == 0 {
@@ -117,9 +114,19 @@ impl Uplink {
         self.last_receiver = receiver;
     }
 
+    /// Notes that a rumor was sent. One that finds the uplink nearly idle isn't worth a ping.
+    pub(crate) fn sent_rumor(&mut self, now: Instant, receiver: PeerAddr, bytes: usize) {
+        if self.drained_at > now + target_queue(Duration::ZERO) {
+            return self.sent(now, receiver, bytes);
+        }
+        self.drained_at = self.drained_at.max(now) + self.sending_time(now, bytes);
+    }
+
     /// Forgets what must have left by now, whether or not a ping has come back.
     pub(crate) fn expire(&mut self, now: Instant) {
         if now >= self.expires() {
+            // The next burst starts with a small window again (RFC 5681, section 4.1).
+            self.window.limit_to(FIRST_WINDOW);
             self.base = None;
             self.unconfirmed = 0;
             self.drained_at = now;
@@ -187,7 +194,8 @@ impl Uplink {
         self.drained_at = now + self.sending_time(now, self.unconfirmed);
         if is_congested {
             self.window.limit_to(flight.bytes / 2);
-            self.saturated_until = now + sample + MAX_BACKOFF;
+            let memory = self.window.sending_time(SATURATED_BYTES);
+            self.saturated_until = now + sample + memory.clamp(MAX_BACKOFF, LONGEST_SATURATION);
         } else if was_saturated {
             // The limit is near, so this is congestion avoidance (RFC 9002, section 7.3.3).
             self.window.limit_to(size + MIN_WINDOW);

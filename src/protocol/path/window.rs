@@ -17,6 +17,10 @@ pub(super) const GROWTH: usize = 4;
 const DRAIN: f32 = 0.75;
 /// How much faster than the last flight the next one is paced, if there was no queue at all.
 const PROBING_GAIN: f32 = 0.5;
+/// The same, while the rate is far below [`SLOWEST_RATE`].
+const RECOVERY_GAIN: f32 = 2.0;
+/// The bytes per second that a link is assumed to carry, until it turns out to be slower.
+pub(super) const SLOWEST_RATE: f32 = 24_000.0;
 /// The shortest queue that counts as congestion (RFC 6817, section 2.5).
 const TARGET_QUEUE: Duration = Duration::from_millis(100);
 
@@ -83,7 +87,9 @@ impl Window {
             let is_first_guess = self.rate.is_infinite() && flight.span.is_zero();
             // The emptier the queue, the more the next flight may try (RFC 6817, section 2.4.2).
             let emptiness = 1.0 - 2.0 * delays.queued.div_duration_f32(target_queue(delays.base));
-            let higher = rate * (1.0 + PROBING_GAIN * emptiness.max(0.0));
+            // Such a low rate is more likely due to somebody else's burst than to the link.
+            let gain = if rate < SLOWEST_RATE / 2.0 { RECOVERY_GAIN } else { PROBING_GAIN };
+            let higher = rate * (1.0 + gain * emptiness.max(0.0));
             self.rate = if is_first_guess { rate } else { self.rate.max(higher) };
             self.size =
                 size_for(rate, delays.base + target_queue(delays.base)).clamp(self.size, most);

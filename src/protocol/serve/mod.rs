@@ -4,6 +4,7 @@ mod answer;
 mod budget;
 mod kept;
 mod pages;
+mod reservations;
 mod snapshots;
 
 use std::collections::VecDeque;
@@ -25,6 +26,7 @@ use answer::{Answer, Rest, in_serving_order};
 use budget::Budget;
 use kept::{KEPT_FOR, MAX_KEPT};
 use pages::Pages;
+use reservations::{Reservations, Subject};
 use snapshots::{Receiver, Snapshots};
 
 /// The maximum number of requests waiting for the send budget. One turn may hold half of them.
@@ -97,6 +99,13 @@ impl Request {
         }
     }
 
+    fn subject(&self) -> Subject {
+        match self.turn().owner {
+            Some(owner) => Subject::Map(owner),
+            None => Subject::SharedKeys { is_urgent: self.limit.is_exempt },
+        }
+    }
+
     /// Whether both requests belong to the same transfer. A receiver runs only one transfer at a
     /// time for each map, for each large value, and for this node's shared keys.
     fn repeats(&self, other: &Request) -> bool {
@@ -136,6 +145,7 @@ pub(crate) struct Server {
     /// The answers that are under way, in the order of their next turns.
     answers: VecDeque<(Request, Answer)>,
     overloaded_until: Instant,
+    reservations: Reservations,
 }
 
 impl Server {
@@ -249,6 +259,7 @@ impl Server {
             answer.send(cx, &self.snapshots);
             let bytes = cx.stats.bytes_sent - before;
             cx.uplink.sent(cx.now, request.path.peer(), bytes as usize);
+            self.reservations.extend(cx, request.path.peer(), bytes as usize);
             if !request.limit.is_exempt {
                 self.budget.spend_on_answer(bytes);
             }
@@ -290,9 +301,7 @@ impl Server {
     /// Answers a request now, or tells the sender that it has to wait for the uplink or the send
     /// budget.
     fn accept(&mut self, cx: &mut Context, request: Request) {
-        if cx.uplink.is_saturated(cx.now) && cx.uplink.last_receiver() != request.path.peer() {
-            // A slow uplink serves one member at a time. The others mostly want the same data, and
-            // will ask somebody who has it by then.
+        if !self.reserve_uplink(cx, &request) {
             return send_queued(cx, &request.path, request.id);
         }
         let earlier = self.queued.iter().position(|other| request.repeats(other));
@@ -320,6 +329,17 @@ impl Server {
         }
     }
 
+    /// Returns whether the uplink is free for a request.
+    fn reserve_uplink(&mut self, cx: &Context, request: &Request) -> bool {
+        if !cx.uplink.is_saturated(cx.now) {
+            self.reservations = Reservations::default();
+            return true;
+        }
+        let is_served = |peer| self.answers.iter().any(|(other, _)| other.path.peer() == peer);
+        self.reservations.expire(cx.now, is_served);
+        self.reservations.reserve(cx.now, request.path.peer(), request.subject())
+    }
+
     /// Begins the answer to a request.
     fn answer(&mut self, cx: &mut Context, request: Request) {
         let Request { path, id, limit, .. } = request;
@@ -339,7 +359,7 @@ impl Server {
                 Some(pieces) => pieces,
                 None => return send_no_value(cx, &request, wanted.value, End::Complete),
             },
-            Wanted::Page { query } => match self.pages.answer(cx, path.to, query) {
+            Wanted::Page { query } => match self.pages.answer(cx, path.to, query, limit) {
                 Some((page, ranges)) => Rest::pieces(page, ranges),
                 None => return send_no_value(cx, &request, ValueId::default(), End::Complete),
             },

@@ -8,12 +8,14 @@ use crate::protocol::context::Context;
 use crate::protocol::serve::kept::{KEPT_FOR, MAX_KEPT};
 use crate::protocol::state::{Content, Entry, Table};
 use crate::protocol::wire::{
-    PAGE_BYTES, Page, Query, Ranges, fold_sums, put_shared, put_shared_id,
+    AnswerLimit, PAGE_BYTES, Page, Query, Ranges, fold_sums, put_shared, put_shared_id,
 };
 use crate::value::Value;
 
 /// A receiver fetches one page at a time, but a repeated query may have produced another.
 const PER_RECEIVER: usize = 2;
+/// A page is useless until all of it has arrived, so it takes no more than about this many answers.
+const ANSWERS_PER_PAGE: usize = 4;
 /// The limit on the total size of the kept pages.
 const KEPT_BYTES: usize = 64 << 20;
 
@@ -36,13 +38,16 @@ impl Pages {
         cx: &Context,
         receiver: SocketAddr,
         query: &[u8],
+        limit: AnswerLimit,
     ) -> Option<(Entry, Vec<Range<usize>>)> {
+        let answer_bytes = usize::from(limit.datagrams) * usize::from(limit.size);
+        let room = answer_bytes.saturating_mul(ANSWERS_PER_PAGE).min(PAGE_BYTES);
         let mut items = Vec::new();
         let is_last = match Query::decode(query).ok()? {
             Query::Differences { since, after, sums } => {
-                put_differences(&mut items, &cx.table, cx.now, since, after, &sums)
+                put_differences(&mut items, room, &cx.table, cx.now, since, after, &sums)
             }
-            Query::Keys(keys) => put_records(&mut items, &cx.table, cx.now, &keys),
+            Query::Keys(keys) => put_records(&mut items, room, &cx.table, cx.now, &keys),
             Query::Rest(id, ranges) => {
                 let kept = self.0.iter_mut().find(|kept| kept.page.value_id() == id)?;
                 kept.used = cx.now;
@@ -82,6 +87,7 @@ impl Pages {
 /// Lists the records in the buckets whose sums differ. Returns whether they all fit.
 fn put_differences(
     items: &mut Vec<u8>,
+    room: usize,
     table: &Table,
     now: Instant,
     since: u64,
@@ -94,7 +100,7 @@ fn put_differences(
         if own_sums[bucket] == their_sums[bucket] || row.change <= since || after == Some(key) {
             continue;
         }
-        if items.len() >= PAGE_BYTES {
+        if items.len() > room {
             return false;
         }
         let is_their_bucket_empty = their_sums[bucket] == 0;
@@ -108,9 +114,15 @@ fn put_differences(
 }
 
 /// Appends the records of these keys. Returns whether they all fit.
-fn put_records(items: &mut Vec<u8>, table: &Table, now: Instant, keys: &[&str]) -> bool {
+fn put_records(
+    items: &mut Vec<u8>,
+    room: usize,
+    table: &Table,
+    now: Instant,
+    keys: &[&str],
+) -> bool {
     for key in keys {
-        if items.len() >= PAGE_BYTES {
+        if items.len() > room {
             return false;
         }
         if let Some(record) = table.get(key) {

@@ -1,4 +1,4 @@
-//! Fetches shared keys from one peer, a page at a time.
+//! Fetches shared keys from a peer, a page at a time.
 //!
 //! A pull either asks for records that the peer has announced, or compares the whole table. In a
 //! comparison, this node sends the sums of its buckets, the peer lists what it has in those that
@@ -6,6 +6,7 @@
 //! value, so records of any size take the same path.
 
 use crate::instant::Instant;
+use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::path::{MIN_WINDOW, Path, Sender};
 use crate::protocol::shared::merge;
@@ -55,8 +56,10 @@ impl RecordId {
 pub(super) struct Findings {
     /// The peer's number of changes when it answered first.
     pub(super) changes: u64,
-    /// Whether the peer was still joining then.
+    /// Whether the peer was still joining.
     pub(super) is_joining: bool,
+    /// Whether the pull has changed servers, so that it has nobody's whole table.
+    pub(super) has_moved: bool,
     /// Whether a record didn't fit in this node's memory.
     pub(super) is_over_limit: bool,
     /// Whether a record was refused for any reason.
@@ -76,8 +79,8 @@ pub(super) enum Status {
 #[derive(Debug)]
 struct Listing {
     since: u64,
-    /// This node's sums at the start. Buckets that were empty then keep getting whole records.
-    sums: Vec<u64>,
+    /// The buckets that are passed off as empty, so that the peer sends their records unasked.
+    whole_buckets: [bool; BUCKETS],
     after: Option<Key>,
 }
 
@@ -93,6 +96,7 @@ struct Partial {
 #[derive(Debug)]
 pub(super) struct Pull {
     pub(super) server: Path,
+    next_server: Option<Path>,
     pub(super) findings: Findings,
     requests: Requests,
     wanted: SortedMap<Key, RecordId>,
@@ -112,6 +116,7 @@ impl Pull {
     pub(super) fn of_records(server: Path) -> Pull {
         Pull {
             server,
+            next_server: None,
             findings: Findings::default(),
             requests: Requests::default(),
             wanted: SortedMap::new(),
@@ -128,8 +133,39 @@ impl Pull {
     /// Prepares to fetch every record that this table lacks, and that the peer has stored after the
     /// change `since`.
     pub(super) fn of_table(server: Path, table: &Table, since: u64, is_recent: bool) -> Pull {
-        let listing = Listing { since, sums: table.bucket_sums().to_vec(), after: None };
+        let is_empty = |bucket: usize| table.bucket_sums().get(bucket).is_none_or(|sum| *sum == 0);
+        let listing = Listing { since, whole_buckets: std::array::from_fn(is_empty), after: None };
         Pull { listing: Some(listing), is_recent, ..Pull::of_records(server) }
+    }
+
+    /// Whether the pull would be much better off with another server.
+    pub(super) fn prefers(&self, cx: &Context, other: PeerAddr) -> bool {
+        let current = cx.estimate(self.server.peer());
+        let is_faster = cx.estimate(other).throughput() > current.throughput() * 2.0;
+        other != self.server.peer() && (is_faster || current.is_silent() || self.is_queued())
+    }
+
+    /// Continues with another server after the page that is under way.
+    pub(super) fn move_to(&mut self, server: Path) {
+        self.next_server = Some(server);
+    }
+
+    /// Changes servers if that is planned, and no part of a page would be lost for nothing.
+    fn move_if_due(&mut self, cx: &mut Context) {
+        let is_working = !self.is_broken && !cx.estimate(self.server.peer()).is_silent();
+        if is_working && (self.partial.is_some() || self.requests.is_pending()) {
+            return;
+        }
+        let Some(server) = self.next_server else { return };
+        self.end(cx);
+        *self = Pull {
+            findings: Findings { has_moved: self.pages > 0, ..self.findings },
+            wanted: std::mem::take(&mut self.wanted),
+            listing: self.listing.take(),
+            pages: self.pages,
+            is_recent: self.is_recent,
+            ..Pull::of_records(server)
+        };
     }
 
     pub(super) fn want(&mut self, key: Key, id: RecordId) {
@@ -151,6 +187,16 @@ impl Pull {
     /// The number of consecutive requests without progress, or 0 if there was at most one.
     pub(super) fn failures(&self) -> u32 {
         self.requests.failures().unwrap_or(0)
+    }
+
+    /// Whether the peer is too busy to answer.
+    pub(super) fn is_queued(&self) -> bool {
+        self.requests.is_queued()
+    }
+
+    /// Whether it has been too busy to begin, for as long as a request lasts.
+    pub(super) fn was_turned_away(&self) -> bool {
+        self.is_queued() && !self.requests.is_pending() && self.pages == 0
     }
 
     /// Discards answers that may have sat in the socket during a pause, because their TTLs would be
@@ -219,6 +265,7 @@ impl Pull {
 
     /// Sends the next request if it is due. An urgent one doesn't wait for the peer's send budget.
     pub(super) fn advance(&mut self, cx: &mut Context, is_urgent: bool) -> Status {
+        self.move_if_due(cx);
         if self.is_broken || self.pages >= MAX_PAGES {
             return Status::Failed;
         }
@@ -231,14 +278,14 @@ impl Pull {
         if self.has_given_up {
             return Status::Failed;
         }
-        let query = self.next_query(cx.room());
+        let query = self.next_query(&cx.table, cx.room());
         let most = cx.config.limits.transfer_datagrams / MAX_PULLS;
         // There are only a few pulls, so they needn't wait for room like transfers.
         let room = Requests::room(cx, self.server.peer()).max(MIN_WINDOW / SAFE_DATAGRAM);
         let (id, limit) = self.requests.begin(cx, self.server.peer(), room.min(most));
         let is_exempt = is_urgent || !self.server.is_validated;
         let limit = AnswerLimit { is_exempt, ..limit };
-        cx.send(&self.server, &Message::Pull(wire::Pull { id, limit, query: &query }));
+        cx.send_request(&self.server, &Message::Pull(wire::Pull { id, limit, query: &query }));
         Status::Running
     }
 
@@ -254,7 +301,7 @@ impl Pull {
         self.requests.end_answer(cx.now);
     }
 
-    fn next_query(&mut self, room: usize) -> Vec<u8> {
+    fn next_query(&mut self, table: &Table, room: usize) -> Vec<u8> {
         if !self.server.is_validated {
             // The address could be forged to point at a victim, so it gets the smallest query.
             return Query::Keys(Vec::new()).encode();
@@ -262,12 +309,18 @@ impl Pull {
         if let Some(Partial { id, assembly, .. }) = &self.partial {
             return Query::Rest(*id, &assembly.encode_missing(room)).encode();
         }
-        if let Some(Listing { since, sums, after }) = &self.listing
+        if let Some(Listing { since, whole_buckets, after }) = &self.listing
             && self.wanted.is_empty()
         {
             let after = after.as_deref();
             let count = room.saturating_sub(after.map_or(0, str::len)) / SUM_BYTES;
-            let sums = fold_sums(sums, count.clamp(1, BUCKETS));
+            let mut sums = table.bucket_sums().to_vec();
+            for (sum, is_whole) in sums.iter_mut().zip(whole_buckets) {
+                if *is_whole {
+                    *sum = 0;
+                }
+            }
+            let sums = fold_sums(&sums, count.clamp(1, BUCKETS));
             return Query::Differences { since: *since, after, sums }.encode();
         }
         // A late answer to an earlier request counts too, so a repeated query names no more keys.
@@ -288,8 +341,8 @@ impl Pull {
     fn read_page(&mut self, cx: &mut Context, page: &Page<'_>, arrived: Instant) {
         if self.pages == 0 {
             self.findings.changes = page.changes;
-            self.findings.is_joining = page.is_joining;
         }
+        self.findings.is_joining |= page.is_joining;
         self.pages += 1;
         let mut last_key = "";
         let mut items = 0;
@@ -314,11 +367,15 @@ impl Pull {
             self.listing = None;
         } else if let Some(listing) = &mut self.listing {
             listing.after = Some(last_key.into());
+            if useless * 2 > items {
+                // The records are arriving some other way.
+                listing.whole_buckets = [false; BUCKETS];
+            }
         }
     }
 
-    /// If many listed records are missing, passes off the buckets in which most are as empty, so that
-    /// the peer sends their records unasked. Returns whether that changes anything.
+    /// If many listed records are missing, asks for the whole of the buckets in which most are.
+    /// Returns whether that changes anything.
     fn switch_to_whole_buckets(&mut self, page: &Page<'_>) -> bool {
         let Some(listing) = &mut self.listing else { return false };
         if self.wanted.len() < MANY_KEYS {
@@ -330,9 +387,9 @@ impl Pull {
             majorities[bucket_of(item.key)] += if is_missing { 1 } else { -1 };
         }
         let mut has_switched = false;
-        for (sum, majority) in listing.sums.iter_mut().zip(majorities) {
-            if majority > 0 && *sum != 0 {
-                *sum = 0;
+        for (is_whole, majority) in listing.whole_buckets.iter_mut().zip(majorities) {
+            if majority > 0 && !*is_whole {
+                *is_whole = true;
                 has_switched = true;
             }
         }

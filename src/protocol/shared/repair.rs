@@ -9,6 +9,7 @@ use std::time::Duration;
 use log::Level;
 
 use crate::instant::Instant;
+use crate::member::PeerAddr;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::shared::merge;
@@ -96,6 +97,8 @@ pub(crate) struct Repair {
     has_compared: bool,
     /// This node has everything that an established member had at this time.
     complete_at: Option<Instant>,
+    /// The established member that was last heard to have a different table.
+    source: Option<PeerAddr>,
     /// Until this time, an established member is assumed to have records that this node lacks.
     has_source_until: Instant,
     is_over_limit: bool,
@@ -149,12 +152,20 @@ impl Repair {
             return;
         }
         if is_established {
+            self.source = Some(sender.peer);
             self.has_source_until = cx.now + cx.config.interval * SOURCE_INTERVALS;
         }
         let is_urgent = is_joining || cx.awaits_table;
         let candidate = Candidate::new(cx, sender, heartbeat.table_sum);
         let candidate = Candidate { is_urgent, is_established, ..candidate };
-        if is_urgent && self.waiting.len() < MAX_WAITING_FOR_JOIN {
+        let is_only_source = is_established && !self.candidates().any(|it| it.is_established);
+        let has_room = is_only_source || self.waiting.len() < MAX_WAITING_FOR_JOIN;
+        if is_established
+            && let Some(pull) = self.first_fetch(cx)
+            && pull.prefers(cx, candidate.path.peer())
+        {
+            pull.move_to(candidate.path);
+        } else if is_urgent && has_room {
             self.add(candidate);
         } else if !is_urgent && is_established {
             self.line_up(candidate, cx.config.interval);
@@ -181,7 +192,33 @@ impl Repair {
         }
     }
 
-    pub(crate) fn handle_interval(&mut self, now: Instant, table: &Table) {
+    /// The pull with which a newcomer fetches the table. Any established member can continue it.
+    fn first_fetch(&mut self, cx: &Context) -> Option<&mut Pull> {
+        let is_first_fetch = |running: &&mut Running| {
+            running.candidate.is_some_and(|it| it.is_established && it.handover.is_none())
+        };
+        let running = self.running.iter_mut().find(is_first_fetch);
+        running.filter(|_| cx.may_lack_state()).map(|running| &mut running.pull)
+    }
+
+    /// Asks for heartbeats, which tell who has the table. The regular ones may all come from other
+    /// newcomers, and a node that heard from nobody else would stop waiting for it.
+    fn probe_sources(&mut self, cx: &mut Context) {
+        let source = self.source.filter(|peer| cx.members.is_alive(*peer));
+        let source = source.or_else(|| cx.sample(1).pop());
+        let fastest = cx.estimates.fastest(|peer| cx.members.is_alive(peer));
+        let better =
+            fastest.filter(|it| self.first_fetch(cx).is_some_and(|pull| pull.prefers(cx, *it)));
+        for peer in source.into_iter().chain(better) {
+            cx.send_probe(peer);
+        }
+    }
+
+    pub(crate) fn handle_interval(&mut self, cx: &mut Context) {
+        if cx.awaits_table {
+            self.probe_sources(cx);
+        }
+        let Context { now, ref table, .. } = *cx;
         if self.last_changes != table.changes() {
             self.last_changes = table.changes();
             self.quiet_intervals = 0;
@@ -224,6 +261,7 @@ impl Repair {
 
     pub(crate) fn handle_queued(&mut self, cx: &mut Context, id: u32) -> Result<(), Refusal> {
         self.find(id)?.handle_queued(cx, id);
+        self.has_changed = true;
         Ok(())
     }
 
@@ -266,7 +304,10 @@ impl Repair {
         self.advance(cx);
         if std::mem::take(&mut self.has_changed) {
             self.begin_comparisons(cx);
-            while self.running.len() < MAX_PULLS
+            // Later writes wait for the table, or a busy cluster could keep a slow link to itself.
+            let is_joining = cx.awaits_table && self.first_fetch(cx).is_some();
+            while !is_joining
+                && self.running.len() < MAX_PULLS
                 && let Some(pull) = self.take_announced(&cx.table)
             {
                 self.running.push(Running { pull, candidate: None });
@@ -286,6 +327,7 @@ impl Repair {
                 let text = "lost touch with the cluster before all shared keys had arrived, so some \
                             are missing here until another member is back; check the network";
                 cx.out.log(Level::Warn, text.to_owned());
+                cx.notify(Notice::LostTouch);
             }
         }
     }
@@ -351,8 +393,11 @@ impl Repair {
         for index in (0..self.running.len()).rev() {
             let is_urgent = self.is_urgent(&self.running[index]);
             let is_in_the_way = self.is_in_the_way(&self.running[index]);
-            let pull = &mut self.running[index].pull;
-            let status = if is_in_the_way { Status::Failed } else { pull.advance(cx, is_urgent) };
+            let Running { pull, candidate } = &mut self.running[index];
+            // A routine comparison leaves a busy peer to those who know what they need from it.
+            let yields = candidate.is_some() && !is_urgent && pull.was_turned_away();
+            let status =
+                if is_in_the_way || yields { Status::Failed } else { pull.advance(cx, is_urgent) };
             if status != Status::Running {
                 let mut ended = self.running.swap_remove(index);
                 ended.pull.end(cx);
@@ -396,7 +441,7 @@ impl Repair {
         if candidate.is_whole() {
             self.note_complete(&Candidate { is_established: !findings.is_joining, ..candidate });
         }
-        if !findings.has_refused {
+        if !findings.has_refused && !findings.has_moved {
             let since = candidate.since();
             cx.notify(Notice::CaughtUp { peer: server, since, changes: findings.changes });
         }
@@ -450,7 +495,7 @@ impl Repair {
             let has_to_wait = count == RECORDS_PER_PULL
                 || new.as_ref().is_some_and(|new| new.server.to != source.to)
                 || pulls.clone().any(|pull| pull.server.to == source.to)
-                || pulls.any(|pull| pull.wants(key));
+                || pulls.any(|pull| pull.wants(key) && !pull.is_queued());
             if !has_to_wait && id.is_missing_from(table, key) {
                 new.get_or_insert_with(|| Pull::of_records(*source)).want(key.clone(), *id);
                 count += 1;

@@ -155,7 +155,7 @@ impl EntriesTransfer {
         self.was_shortchanged = false;
         let request =
             DigestMessage { id, limit, wants_snapshot, omits_transient, digests: &digests };
-        cx.send(path, &Message::Digest(request));
+        cx.send_request(path, &Message::Digest(request));
     }
 
     /// Encodes the digests of all maps in `room` bytes. `base` is the generation in the header.

@@ -20,6 +20,8 @@ pub(super) struct Helpers {
     turn: usize,
     /// The number of live peers when the helpers were picked.
     drawn_among: usize,
+    /// The last peer that became a helper because it was so much nearer than the others.
+    nearest: Option<PeerAddr>,
 }
 
 impl Helpers {
@@ -31,6 +33,12 @@ impl Helpers {
         }
         let round_trip = |helper: &PeerAddr| cx.estimate(*helper).current();
         let fastest = self.helpers.iter().filter_map(round_trip).min().unwrap_or_default();
+        if let Some(nearest) = cx.estimates.nearest(|peer| cx.members.is_alive(peer))
+            && round_trip(&nearest).is_some_and(|it| is_much_longer(fastest, it))
+            && self.nearest.replace(nearest) != Some(nearest)
+        {
+            self.helpers.push(nearest);
+        }
         // A helper that hasn't been measured yet gets its chance.
         let is_fast = |helper: &&PeerAddr| {
             let is_slow = round_trip(helper).is_some_and(|it| is_much_longer(it, fastest));

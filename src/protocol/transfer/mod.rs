@@ -7,7 +7,9 @@
 mod assembly;
 mod entries;
 mod helpers;
+mod missing;
 mod requests;
+mod running;
 mod servers;
 mod value;
 
@@ -20,7 +22,7 @@ use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::{Awaited, Map, Member, Members, Progress, is_transient};
+use crate::protocol::state::{Awaited, Members, Progress};
 use crate::protocol::wire::{
     AnswerLimit, DIGEST_BYTES, DeltaMessage, End, Piece, UPDATE_DATAGRAMS,
 };
@@ -30,7 +32,9 @@ use crate::value::Key;
 pub(super) use assembly::Assembly;
 use entries::{EntriesTransfer, Scope};
 use helpers::Helpers;
+use missing::{MissingEntries, MissingValues};
 pub(super) use requests::Requests;
+use running::{Share, Step, Target, Transfer};
 pub(super) use value::Name;
 use value::ValueTransfer;
 
@@ -41,213 +45,6 @@ const ROOM_TO_BEGIN: usize = 2;
 /// A node counts as behind while the data it receives has been missing for longer than this, plus
 /// four round trips. Lasting entries wait this long for transient ones.
 const BEHIND_AFTER: Duration = Duration::from_secs(1);
-/// This many bytes of transient values may go ahead of each of their owner's other values.
-const TRANSIENT_LEAD: usize = 256 << 10;
-
-#[derive(Debug)]
-enum Target {
-    Entries(EntriesTransfer),
-    Value(ValueTransfer),
-}
-
-impl Target {
-    /// Whether it asks for whatever its server has, rather than for something that was announced.
-    fn is_question(&self) -> bool {
-        matches!(self, Target::Entries(entries) if entries.is_open_ended())
-    }
-}
-
-/// The part of `limits.transfer_datagrams` that a request may use. Entries and values may each use
-/// three quarters, so that neither waits for the other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Share {
-    Entries,
-    /// The first request for entries may use an extra eighth, so that a few missing entries don't
-    /// get stuck behind a large map.
-    FirstEntries,
-    Values,
-}
-
-#[derive(Debug)]
-struct Transfer {
-    target: Target,
-    server: Path,
-    /// The member that announced the data, as long as requests go to helpers instead.
-    announcer: Option<Path>,
-    requests: Requests,
-    /// When the data was found to be missing.
-    since: Instant,
-    /// When the lasting entries were last sent ahead, or `since` if they never were.
-    overtaken: Instant,
-}
-
-/// What a running transfer needs next.
-enum Step {
-    /// Its answer is still on the way.
-    Wait,
-    /// Its answer has ended or is overdue, so it needs another request.
-    Request,
-    /// Its server has nothing more, so it continues with this owner.
-    AskOwner(Path),
-    /// It has nothing left to fetch.
-    End,
-}
-
-impl Transfer {
-    fn new(target: Target, server: Path, since: Instant) -> Self {
-        let requests = Requests::default();
-        Transfer { target, server, announcer: None, requests, since, overtaken: since }
-    }
-
-    /// The name of the value, or `None` for a transfer of entries.
-    fn name(&self) -> Option<&Name> {
-        match &self.target {
-            Target::Value(value) => Some(&value.name),
-            Target::Entries(_) => None,
-        }
-    }
-
-    fn is_value(&self) -> bool {
-        matches!(self.target, Target::Value(_))
-    }
-
-    /// Acts on the last answer, storing a finished value or giving up on maps that the server can't
-    /// complete, and decides what to do next.
-    fn review(&mut self, cx: &mut Context) -> Step {
-        let Some(deadline) = self.requests.deadline() else {
-            return if self.is_finished(cx) { Step::End } else { Step::Wait };
-        };
-        let asks_helper = self.asks_helper();
-        let is_due = deadline <= cx.now || (asks_helper && self.requests.has_no_more());
-        if let Target::Entries(entries) = &mut self.target {
-            let was_shortchanged = entries.was_shortchanged();
-            let has_no_more = self.requests.is_complete() || (is_due && was_shortchanged);
-            if has_no_more && !asks_helper {
-                let is_stand_in = |owner| was_shortchanged || self.requests.has_asked(owner);
-                entries.retain(|owner| {
-                    servers::is_worth_asking(&cx.members, owner, &self.server, is_stand_in(owner))
-                });
-                return self.owner().map_or(Step::End, |owner| Step::AskOwner(cx.path_to(owner)));
-            }
-        }
-        let has_whole_value =
-            matches!(&self.target, Target::Value(value) if value.complete_version().is_some());
-        if (is_due || has_whole_value || !self.is_value()) && self.is_finished(cx) {
-            return Step::End;
-        }
-        if is_due { Step::Request } else { Step::Wait }
-    }
-
-    /// Stores a value that is complete, and returns whether there is nothing left to fetch.
-    fn is_finished(&mut self, cx: &mut Context) -> bool {
-        match &mut self.target {
-            Target::Entries(entries) => entries.owners().next().is_none(),
-            Target::Value(value) => value.finish(cx, self.server.to),
-        }
-    }
-
-    /// Whether the last request went to a helper other than the announcer.
-    fn asks_helper(&self) -> bool {
-        self.announcer.is_some_and(|announcer| announcer.to != self.server.to)
-    }
-
-    fn is_outpaced(&self) -> bool {
-        matches!(&self.target, Target::Entries(entries) if entries.is_outpaced())
-    }
-
-    fn share(&self) -> Share {
-        if self.is_value() {
-            Share::Values
-        } else if self.requests.is_first() {
-            Share::FirstEntries
-        } else {
-            Share::Entries
-        }
-    }
-
-    /// The owner of the value, or of the first map.
-    fn owner(&self) -> Option<PeerAddr> {
-        match &self.target {
-            Target::Entries(entries) => entries.owners().next(),
-            Target::Value(value) => Some(value.name.owner),
-        }
-    }
-
-    /// Whether the transfer is for a member that has just joined or restarted.
-    fn is_for_arrival(&self, members: &Members) -> bool {
-        match &self.target {
-            Target::Entries(entries) => entries.owners().any(|owner| is_arriving(members, owner)),
-            Target::Value(value) => is_arriving(members, value.name.owner),
-        }
-    }
-
-    fn has_entries_of(&self, owner: PeerAddr, scope: Scope) -> bool {
-        match &self.target {
-            Target::Entries(entries) => {
-                entries.scope() == scope && entries.owners().any(|other| other == owner)
-            }
-            Target::Value(_) => false,
-        }
-    }
-}
-
-/// A map with missing entries that haven't been requested yet.
-#[derive(Clone, Copy, Debug)]
-struct MissingEntries {
-    source: Path,
-    /// The source's progress.
-    progress: Progress,
-    is_recent: bool,
-    since: Instant,
-}
-
-impl MissingEntries {
-    /// Whether both can be fetched with one request.
-    fn is_like(&self, other: &MissingEntries) -> bool {
-        self.source.to == other.source.to && self.is_recent == other.is_recent
-    }
-}
-
-/// A map with large values that have not arrived.
-#[derive(Debug)]
-struct MissingValues {
-    /// The member that announced the latest of them first. It knew of that one before this node
-    /// did, so following the sources never leads in a circle, and their promises can be relied on.
-    source: Path,
-    /// The key that was requested last. Keys take turns too.
-    last: Key,
-    /// The bytes of transient values that have been requested since then.
-    lead: usize,
-    /// When values started waiting to be requested.
-    since: Option<Instant>,
-}
-
-impl MissingValues {
-    /// Chooses the next value to fetch. Transient values go first, oldest first, unless they would
-    /// expire before their `arrival`.
-    fn next<'a>(
-        &mut self,
-        map: &'a Map,
-        arrival: &dyn Fn(&Awaited) -> Instant,
-        is_running: &dyn Fn(&Key) -> bool,
-    ) -> Option<(&'a Key, &'a Awaited)> {
-        let transient = map.awaited_transient(Instant::ZERO).filter(|(key, awaited)| {
-            awaited.entry.deadline > Some(arrival(awaited)) && !is_running(key)
-        });
-        let oldest = transient.min_by_key(|(_, awaited)| awaited.entry.version);
-        let is_lasting = |(key, _): &(&Key, _)| !is_transient(key) && !is_running(key);
-        let lasting = || map.awaited_after(&self.last).find(is_lasting);
-        let (key, awaited) =
-            oldest.filter(|_| self.lead < TRANSIENT_LEAD).or_else(lasting).or(oldest)?;
-        if is_transient(key) {
-            self.lead = self.lead.saturating_add(awaited.entry.value_id().size);
-        } else {
-            self.last = key.clone();
-            self.lead = 0;
-        }
-        Some((key, awaited))
-    }
-}
 
 /// All transfers to this node.
 #[derive(Debug, Default)]
@@ -765,10 +562,6 @@ impl Transfers {
 /// The entries that this node fetches. Transient ones from before its join are of no use to it.
 fn usual_scope(cx: &Context) -> Scope {
     if cx.has_joined { Scope::All } else { Scope::Lasting }
-}
-
-fn is_arriving(members: &Members, owner: PeerAddr) -> bool {
-    members.get(owner).is_some_and(Member::is_arriving)
 }
 
 fn in_flight<'a>(transfers: impl Iterator<Item = &'a Transfer>) -> usize {

@@ -141,7 +141,11 @@ impl Requests {
         let now = cx.now;
         let id = cx.next_request();
         let estimate = cx.estimate(server);
-        let is_doubtful = estimate.timeouts() > 0 || estimate.is_narrow(now);
+        let is_doubtful = if estimate.is_lossy() {
+            estimate.is_silent()
+        } else {
+            estimate.timeouts() > 0 || estimate.is_narrow(now)
+        };
         if self.has_failed() && self.is_unanswered() && is_doubtful {
             // The last answer may still be in a queue, so only probe (RFC 9002, section 6.2.4).
             datagrams = datagrams.min(UPDATE_DATAGRAMS);
@@ -348,6 +352,9 @@ impl Requests {
         if let Some(delays) = self.answer.delays {
             estimate.answered_in_time(now);
             self.adapt_window(estimate, &pending, delays);
+            if estimate.is_congested(now) && self.answer.count > 1 {
+                cx.downlink_full_until = now + estimate.congestion_cycle();
+            }
         } else if self.is_unanswered() && self.deadline <= now {
             estimate.timed_out(now, pending.sent);
         }
@@ -377,12 +384,13 @@ impl Requests {
         // Loss is only this answer's fault if the answer has made a queue grow.
         let growth = delays.queued.saturating_sub(self.answer.first_queued.unwrap_or_default());
         delays.is_congested |= (has_overflowed || estimate.is_lossy()) && growth > MIN_LATENESS;
-        let carried = if delays.is_congested { delivered } else { sent };
+        // A policer has no queue at all, but lets hardly anything of a burst through.
+        delays.is_congested |= sent >= LARGE_ANSWER && delivered <= sent / 4;
+        let carried = if delays.is_congested { delivered.max(2).min(sent) } else { sent };
         let bytes = (others + carried) * SAFE_DATAGRAM;
         let size = estimate.incoming.size();
-        estimate.incoming.adapt(Flight { bytes, span }, delays);
+        estimate.answered(Flight { bytes, span }, delays);
         if has_overflowed && expected >= LARGE_ANSWER {
-            // A policer has no queue at all.
             estimate.incoming.limit_to(size / 2);
         }
     }
@@ -443,7 +451,7 @@ impl Requests {
     }
 
     /// Whether the last request is still waiting for a busy server.
-    pub(super) fn is_queued(&self) -> bool {
+    pub(crate) fn is_queued(&self) -> bool {
         self.answer.is_queued && self.answer.count == 0
     }
 

@@ -11,7 +11,7 @@ use crate::protocol::transfer::requests::Requests;
 pub(super) fn nearest(cx: &Context, source: Path, owner: PeerAddr) -> Path {
     let is_poor =
         cx.estimate(source.peer()).is_silent() || is_much_slower(cx, source.peer(), owner);
-    if is_poor && is_there(&cx.members, owner) { cx.path_to(owner) } else { source }
+    if is_poor && cx.members.is_alive(owner) { cx.path_to(owner) } else { source }
 }
 
 /// Whether the path to a peer is much slower than the path to another one, which is in good order.
@@ -31,7 +31,7 @@ pub(super) fn other(
     requests: &Requests,
     may_move: bool,
 ) -> Option<Path> {
-    if is_there(&cx.members, owner) && is_much_slower(cx, server.peer(), owner) {
+    if cx.members.is_alive(owner) && is_much_slower(cx, server.peer(), owner) {
         return Some(cx.path_to(owner));
     }
     if requests.is_queued() {

@@ -56,7 +56,7 @@ impl ValueTransfer {
             after: self.version,
             ranges: &ranges,
         };
-        cx.send(path, &Message::Fetch(fetch));
+        cx.send_request(path, &Message::Fetch(fetch));
     }
 
     /// Adds a piece. Returns whether it filled in any missing bytes.

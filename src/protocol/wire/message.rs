@@ -22,9 +22,11 @@ pub const FIELD_BYTES: usize = 74;
 // Heartbeat flags.
 const HEARTBEAT_JOINING: u64 = 1;
 const HEARTBEAT_ANSWER: u64 = 2;
-// Rumor flags. The four bits between them hold `Rumor::ack_tenths`.
+const HEARTBEAT_SLOW_LINK: u64 = 4;
+// Rumor flags. Bits 1 to 4 hold `Rumor::ack_tenths`.
 const RUMOR_BEHIND: u64 = 1;
 const RUMOR_BEHIND_RECEIVER: u64 = 32;
+const RUMOR_CONGESTED: u64 = 64;
 // Digest flags.
 const DIGEST_SNAPSHOT: u64 = 1;
 const DIGEST_LASTING: u64 = 2;
@@ -48,6 +50,8 @@ pub struct Heartbeat {
     pub is_joining: bool,
     /// Whether it answers a probe.
     pub is_answer: bool,
+    /// Whether the sender's link has had a long queue lately, so its next heartbeats may be late.
+    pub has_slow_link: bool,
     /// The [sum](crate::protocol::state::Table::sum) of the sender's shared keys.
     pub table_sum: u64,
 }
@@ -89,6 +93,8 @@ pub struct Rumor<'a> {
     pub is_behind: bool,
     /// Whether that includes the changes to the receiver's own map.
     pub is_behind_receiver: bool,
+    /// Whether what the sender is fetching fills its link, so that it only wants announcements.
+    pub is_congested: bool,
     /// How long the ack may wait, in tenths of a second, 0 to 15. The receiver may always take its
     /// default delay.
     pub ack_tenths: u8,
@@ -318,9 +324,12 @@ impl<'a> Message<'a> {
                 fingerprint,
                 is_joining,
                 is_answer,
+                has_slow_link,
                 table_sum,
             }) => {
-                let flags = flag(HEARTBEAT_JOINING, is_joining) | flag(HEARTBEAT_ANSWER, is_answer);
+                let flags = flag(HEARTBEAT_JOINING, is_joining)
+                    | flag(HEARTBEAT_ANSWER, is_answer)
+                    | flag(HEARTBEAT_SLOW_LINK, has_slow_link);
                 out.put_uints(&[counter, status.to_wire(), fingerprint, flags]);
                 put_table_sum(out, table_sum);
             }
@@ -332,7 +341,8 @@ impl<'a> Message<'a> {
             Message::Rumor(rumor @ Rumor { id, acks, records, deltas, shared, .. }) => {
                 let flags = flag(RUMOR_BEHIND, rumor.is_behind)
                     | (u64::from(rumor.ack_tenths) << 1)
-                    | flag(RUMOR_BEHIND_RECEIVER, rumor.is_behind_receiver);
+                    | flag(RUMOR_BEHIND_RECEIVER, rumor.is_behind_receiver)
+                    | flag(RUMOR_CONGESTED, rumor.is_congested);
                 out.put_uints(&[id.into(), flags]);
                 out.put_bin(acks);
                 out.put_bin(records);
@@ -511,8 +521,17 @@ impl Heartbeat {
         let flags: u64 = reader.uint()?;
         let is_joining = flags & HEARTBEAT_JOINING != 0;
         let is_answer = flags & HEARTBEAT_ANSWER != 0;
+        let has_slow_link = flags & HEARTBEAT_SLOW_LINK != 0;
         let table_sum = read_table_sum(reader)?;
-        Ok(Heartbeat { counter, status, fingerprint, is_joining, is_answer, table_sum })
+        Ok(Heartbeat {
+            counter,
+            status,
+            fingerprint,
+            is_joining,
+            is_answer,
+            has_slow_link,
+            table_sum,
+        })
     }
 }
 
@@ -560,6 +579,7 @@ impl<'a> Rumor<'a> {
             id,
             is_behind: flags & RUMOR_BEHIND != 0,
             is_behind_receiver: flags & RUMOR_BEHIND_RECEIVER != 0,
+            is_congested: flags & RUMOR_CONGESTED != 0,
             ack_tenths: ((flags >> 1) & 0b1111) as u8,
             acks: reader.bin()?,
             records: reader.bin()?,

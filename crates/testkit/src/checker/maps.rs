@@ -148,7 +148,9 @@ impl MapLog {
             return Ok(());
         }
         if let Event::Delete { .. } = event {
-            let had = truth.run(peer, generation)?.had(key, version);
+            // Transient entries aren't part of the state: they expire without a version, and a
+            // transfer may omit them. The rules for topics cover what they are for.
+            let had = !is_transient(key) && truth.run(peer, generation)?.had(key, version);
             // A node that has to skip a new value drops the old one rather than keep showing it.
             let is_skipped = view.members.iter().any(|seen| seen.peer == peer && seen.held.refused);
             if is_skipped {

@@ -242,6 +242,10 @@ impl Run<'_> {
         if self.active_faults().any(|fault| matches!(fault, Fault::Drift(..))) {
             intervals *= 1.1;
         }
+        if !self.torture.links.is_empty() {
+            // Observers allow for the queue of a link that has been congested.
+            intervals += 2.0;
+        }
         self.stop(victim, Exit::Crash);
         let limit = self.torture.deployment.config.interval.mul_f64(intervals)
             + self.torture.links.round_trip() * DETECTION_ROUND_TRIPS;

@@ -23,6 +23,8 @@ const FAST_RATE: u64 = 1_250_000;
 const HEADROOM: f64 = 8.0;
 /// Moving a byte may cost this many, because of headers, duplicates and the steady load.
 const BYTES_PER_BYTE: f64 = 4.0;
+/// What `limits.transfer_datagrams` allows by default, however fast a link is.
+const BYTES_PER_ROUND_TRIP: f64 = 256_000.0;
 /// The round trips that it may take to find out what is missing, to open a window, and to repeat
 /// what a full queue has dropped.
 const ROUND_TRIPS: u32 = 12;
@@ -132,8 +134,15 @@ impl Links {
     pub(super) fn time_for(&self, bytes: usize) -> Duration {
         let links = self.0.iter().flat_map(|host| [host.uplink, host.downlink]);
         let queue = links.map(drain_time).max().unwrap_or_default();
-        let sending = Duration::from_secs_f64(bytes as f64 * BYTES_PER_BYTE / self.rate());
+        let rate = self.rate().min(BYTES_PER_ROUND_TRIP / self.round_trip().as_secs_f64());
+        let sending = Duration::from_secs_f64(bytes as f64 * BYTES_PER_BYTE / rate);
         self.round_trip() * ROUND_TRIPS + queue + sending
+    }
+
+    /// How many remote members a change may pass through, if each passes it on to two others.
+    pub(super) fn hops(&self) -> usize {
+        let remote = self.0.iter().filter(|host| !host.is_lan()).count();
+        remote.next_power_of_two().ilog2() as usize
     }
 
     pub(super) fn count(&self, coverage: &mut Coverage) {

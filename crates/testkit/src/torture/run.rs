@@ -413,9 +413,10 @@ impl<'a> Run<'a> {
         let times = self.running().into_iter().map(|id| {
             with_core(&self.processes[id].node, |core, _| {
                 let bytes = core.members().bytes_on_the_wire() + core.stats().shared_bytes;
-                // Some members are set up to fetch only a few small datagrams per round trip.
+                // Some members are set up to fetch only a few small datagrams per round trip, of
+                // which headers and the other transfers take half.
                 let window = core.config().limits.transfer_datagrams * core.config().max_datagram;
-                links.time_for(bytes) + links.round_trip() * (bytes / window) as u32
+                links.time_for(bytes) + links.round_trip() * (bytes * 2 / window) as u32
             })
         });
         times.max().unwrap_or_default()

@@ -103,6 +103,8 @@ impl Run<'_> {
         let generations = || [from.node.generation(), to.node.generation()];
         let before = generations();
         let links = self.torture.links.between(from.member, to.member);
+        let overflows = || self.sim.engine().statistics().overflowed;
+        let earlier_overflows = overflows();
         let result = from.node.ping(to.peer, PING_TIMEOUT + links.loaded_round_trip());
         let is_right = match result {
             Ok(round_trip) => {
@@ -112,6 +114,8 @@ impl Run<'_> {
                 round_trip >= shortest.mul_f64(1.0 - DRIFT)
                     && round_trip.abs_diff(took) <= took.mul_f64(DRIFT)
             }
+            // A ping isn't repeated if it finds a queue full.
+            Err(_) if overflows() > earlier_overflows => true,
             Err(_) => !self.is_network_healthy(began) || generations() != before,
         };
         let problem = format!("a ping of {} took {:?}: {result:?}", to.peer, self.now() - began);

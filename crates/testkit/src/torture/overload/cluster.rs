@@ -21,8 +21,8 @@ use crate::{ms, secs};
 const TICK: Duration = ms(50);
 /// A key with a TTL that the publisher keeps renewing.
 const LEASE: &str = "lease";
-const LEASE_TTL: Duration = secs(30);
-const RENEW_EVERY: Duration = secs(10);
+pub(super) const LEASE_TTL: Duration = secs(30);
+pub(super) const RENEW_EVERY: Duration = secs(10);
 /// How long a message may take between two members on the LAN, unless the links are overloaded.
 const LAN_DELAY: Duration = ms(500);
 /// The trial gives up on a join after this time, plus what the links need.
@@ -50,7 +50,7 @@ pub(super) struct Cluster<'a> {
     pub(super) is_flooded: bool,
     pub(super) coverage: Coverage,
     has_keys: bool,
-    has_zones: bool,
+    pub(super) has_zones: bool,
     /// When each accepted message was published. Its index is part of its payload.
     published: Vec<Duration>,
     /// The messages that are due, including a fraction of the next one.

@@ -19,7 +19,7 @@ use crate::torture::coverage::Item;
 use crate::torture::links::Links;
 use crate::torture::plan::pick;
 use crate::torture::topics::RETENTION;
-use cluster::{Cluster, Played, Stream};
+use cluster::{Cluster, LEASE_TTL, Played, RENEW_EVERY, Stream};
 
 /// How long catching up may take on a LAN, after a burst and after an outage.
 const AFTER_BURST: Duration = secs(5);
@@ -29,10 +29,14 @@ const SMALL_BYTES: usize = 200;
 const LARGE_BYTES: usize = 50_000;
 /// What its key and its headers add to a value or a message.
 const OVERHEAD_BYTES: usize = 50;
+/// A shared key is also announced on each of four links.
+const ANNOUNCEMENT_BYTES: usize = 4 * 30;
 /// How long a stream of messages lasts. That is longer than the TTL of the publisher's lease.
 const STREAM_LENGTH: Duration = secs(45);
 /// Streams stay well within what a publisher can send by default, which is 200 kB/s.
 const FASTEST_STREAM: f64 = 100_000.0;
+/// Without zones, a member keeps its direct links for this long after its neighbors were slow.
+const DIRECT_LINKS: Duration = secs(60);
 /// The period over which traffic is measured.
 const WINDOW: Duration = secs(10);
 /// Traffic is back to normal at this multiple of what it was, plus these bytes per second.
@@ -90,7 +94,7 @@ impl Cluster<'_> {
         for overload in overloads {
             self.begin(format_args!("{overload:?}"));
             self.coverage.count(Item::Overload(overload));
-            let mut aftermath = Duration::ZERO;
+            let mut aftermath = if self.has_zones { Duration::ZERO } else { DIRECT_LINKS };
             match overload {
                 Import | ManyValues | LargeValues => self.write_burst(overload)?,
                 Outage => self.cut_off_the_slowest()?,
@@ -139,9 +143,17 @@ impl Cluster<'_> {
 
     fn write_burst(&mut self, overload: Overload) -> Played {
         let anyone = self.rng.usize(..self.links.len());
-        let writer = pick(&mut self.rng, [self.publisher, self.slowest, anyone]);
+        let mut writer = pick(&mut self.rng, [self.publisher, self.slowest, anyone]);
         let size = if overload == Overload::LargeValues { LARGE_BYTES } else { SMALL_BYTES };
         let count = self.rng.usize(100_000..=300_000) / size;
+        let announcements = if overload == Overload::Import { ANNOUNCEMENT_BYTES } else { 0 };
+        let bytes = count * (size + OVERHEAD_BYTES + announcements);
+        // The keys of one map arrive in order, so the holder of a lease can only write as much as
+        // the links carry before that runs out.
+        let outlasts_lease = self.time_for(writer, self.slowest, bytes) > LEASE_TTL - RENEW_EVERY;
+        if overload == Overload::ManyValues && writer == self.publisher && outlasts_lease {
+            writer = (writer + 1) % self.links.len();
+        }
         self.note(format_args!("lets member {writer} write {count} values of {size} bytes"));
         self.is_overloaded = true;
         let prefix = format!("{overload:?}/");
@@ -156,7 +168,6 @@ impl Cluster<'_> {
             };
             self.check(Rule::RejectionsAreJustified, writer, error.map(|it| it.to_string()));
         }
-        let bytes = count * (size + OVERHEAD_BYTES);
         self.catch_up(writer, bytes, AFTER_BURST, |cluster, member| {
             let reader = &cluster.members[&member].node;
             if overload == Overload::Import {
@@ -266,8 +277,8 @@ impl Cluster<'_> {
         if self.links.of(source).is_lan() {
             self.links.between(source, member).time_for(bytes)
         } else {
-            // The source's uplink carries several copies, which other remote members may relay.
-            self.links.time_for(bytes * 2)
+            // The source's uplink carries a copy or two, which other remote members then relay.
+            self.links.time_for(bytes * self.links.hops().max(2))
         }
     }
 

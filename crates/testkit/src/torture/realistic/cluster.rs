@@ -15,7 +15,7 @@ use crate::torture::disks::data_dir;
 use crate::torture::plan::{pick, site_of};
 use crate::torture::realistic::aging::Past;
 use crate::torture::realistic::keys::History;
-use crate::torture::realistic::load::REPORT_BYTES;
+use crate::torture::realistic::load::{REPORT, REPORT_BYTES};
 use crate::torture::realistic::messages::{Publication, Subscriber};
 use crate::torture::realistic::{Load, Realistic};
 use crate::torture::{Links, Outcome};
@@ -342,7 +342,10 @@ impl Cluster {
         // Members that join together share the uplinks of those that have the table.
         let holders = self.select(|it| it.ready.is_some() || size(it) > 0).len();
         let copies = (self.processes.len() - holders).div_ceil(holders.max(1)).max(1);
-        self.links.time_for((table + REPORT_BYTES) * copies)
+        let reports = self.select(|it| it.node.get(it.node.addr(), REPORT).is_some()).len().max(1);
+        // The latest one may still be on its way through the cluster.
+        let reports = (reports + self.links.hops()) * REPORT_BYTES;
+        self.links.time_for((table + reports) * copies)
     }
 
     fn outsider(&self) -> Option<usize> {

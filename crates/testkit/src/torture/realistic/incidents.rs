@@ -162,6 +162,7 @@ impl Cluster {
                     self.hosts[*host].address = self.new_address();
                 }
             }
+            self.let_messages_spread()?;
             self.restart(&hosts)?;
         }
         Ok(())

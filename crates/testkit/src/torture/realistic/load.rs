@@ -10,7 +10,8 @@ use crate::torture::realistic::cluster::{Cluster, Process, TICK};
 use crate::torture::shared_keys::Content;
 use crate::torture::sharing::numbered;
 
-/// The size of the value that a busy member rewrites.
+/// The key that a busy member rewrites, and the size of its value.
+pub(super) const REPORT: &str = "report";
 pub(super) const REPORT_BYTES: usize = 50_000;
 /// The average size of a shared write and of a message, including their overhead.
 const WRITE_BYTES: f64 = 950.0;
@@ -102,7 +103,7 @@ impl Cluster {
     fn write_report(&mut self, id: usize) {
         self.bytes_written += REPORT_BYTES;
         let report = numbered(self.bytes_written, REPORT_BYTES);
-        let error = self.processes[&id].node.set("report", &report).err();
+        let error = self.processes[&id].node.set(REPORT, &report).err();
         self.check(Rule::RejectionsAreJustified, error.map(|error| error.to_string()));
     }
 }

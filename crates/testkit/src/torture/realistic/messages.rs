@@ -73,11 +73,18 @@ impl Cluster {
             if restarts_at.take_if(|at| *at <= self.now()).is_some() {
                 let host = self.processes[&users[2]].host;
                 self.leave(users[2]);
+                self.let_messages_spread()?;
                 self.start(host)?;
             }
         }
         self.settle()?;
         self.work_for(RETENTION)
+    }
+
+    /// A restart replaces the map that holds a member's last messages, so on slow links a rollout
+    /// has to give them time to spread.
+    pub(super) fn let_messages_spread(&mut self) -> Played {
+        if self.links.is_empty() { Ok(()) } else { self.work_for(self.spread()) }
     }
 
     fn publish_bytes(&mut self, id: usize, bytes: usize) {

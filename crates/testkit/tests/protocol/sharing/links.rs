@@ -3,7 +3,7 @@
 //! These run without the checker, which would compare thousands of messages after every step.
 
 use grapevine::sim::{Faults, Link, Scope};
-use grapevine::{Delivery, Event, EventFilter, SetOptions, Subscription, Topic};
+use grapevine::{Delivery, SetOptions, Subscription, Topic};
 use grapevine_testkit::ms;
 use grapevine_testkit::nodes::round_trip;
 
@@ -56,9 +56,9 @@ fn traffic(sim: &Sim, member: &Member) -> u64 {
     (total() - before) / 10
 }
 
-#[track_caller]
-fn assert_no_failures(events: &Subscription) {
-    assert_eq!(events.try_iter().filter(|it| matches!(it, Event::PeerFailed { .. })).count(), 0);
+/// How often any of the members has reported another one as failed.
+fn failures(members: &[Member]) -> u64 {
+    members.iter().map(|member| member.node.stats().failures).sum()
 }
 
 #[test]
@@ -66,13 +66,12 @@ fn import_ends_in_a_time_that_fits_the_link() {
     for writer in [0, 5] {
         let sim = Sim::new(1);
         let members = mixed_cluster(&sim, 5, 1);
-        let events = members[0].node.subscribe(EventFilter::all());
         import(&members[writer], 1_000, 200);
         let has_all = |member: &Member| member.node.stats().shared_keys == 1_000;
         assert!(sim.run_until(secs(45), || members.iter().all(has_all)), "writer {writer}");
         sim.run_for(secs(20));
         assert!(traffic(&sim, &members[5]) < 1_000);
-        assert_no_failures(&events);
+        assert_eq!(failures(&members), 0);
     }
 }
 
@@ -100,7 +99,6 @@ fn overloaded_member_gets_what_fits_and_keeps_the_publishers_lease() {
     let slow = &members[2].node;
     let messages = news(&members[2]).subscribe();
     let topic = news(&members[0]);
-    let events = slow.subscribe(EventFilter::all());
     for _ in 0..12 {
         publisher.set_with("lease", "held", SetOptions::new().ttl(secs(30))).unwrap();
         publish_for(&sim, &topic, 500, secs(10));
@@ -108,7 +106,7 @@ fn overloaded_member_gets_what_fits_and_keeps_the_publishers_lease() {
     }
     let (got, missed) = deliveries(&messages);
     assert!(got as u64 * 100 > RATE * 120 / 3 && missed > 0, "{got} messages, {missed} notices");
-    assert_no_failures(&events);
+    assert_eq!(failures(&members), 0);
 }
 
 #[test]
@@ -141,6 +139,64 @@ fn random_loss_does_not_throttle_a_slow_link() {
     }
     sim.run_for(secs(30));
     assert_eq!(deliveries(&messages).0, 1_200);
+}
+
+#[test]
+#[ignore = "slow"]
+fn small_messages_that_fill_a_quarter_of_the_link_keep_up_despite_loss() {
+    let sim = Sim::new(1);
+    put_behind_modem(&sim, 4, ms(100));
+    let members = cluster(&sim, 5);
+    sim.add_faults(Scope::Node(addr(4).into()), Faults::NONE.with_loss(0.3));
+    let messages = news(&members[4]).subscribe();
+    let published = publish_for(&sim, &news(&members[0]), 80, secs(120));
+    sim.run_for(secs(15));
+    assert_eq!(deliveries(&messages), (published, 0));
+}
+
+#[test]
+fn policer_is_not_flooded() {
+    let sim = Sim::new(1);
+    let link = Link::UNLIMITED.with_bytes_per_second(RATE).with_queue(ms(190)).with_delay(ms(20));
+    sim.set_links(addr(3).into(), link.with_policer(), link.with_policer());
+    let members = cluster(&sim, 4);
+    let messages = news(&members[3]).subscribe();
+    let published = publish_for(&sim, &news(&members[0]), 75, secs(30));
+    sim.run_for(secs(2));
+    assert_eq!((deliveries(&messages), failures(&members)), ((published, 0), 0));
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_member_is_not_reported_while_it_imports_to_many_zones() {
+    let sim = Sim::new(1);
+    for number in 1..18 {
+        put_behind_modem(&sim, number, ms(50));
+    }
+    let nodes = start_all(&sim, 18, |number| builder(number).zone(format!("shop-{number}")));
+    let members: Vec<Member> = nodes.into_iter().map(Member::new).collect();
+    sim.run_for(secs(40));
+    for number in 0..1_000 {
+        members[1].shared.set(&format!("key/{number}"), &"x".repeat(200)).unwrap();
+    }
+    let has_all = |member: &Member| member.node.stats().shared_keys == 1_000;
+    assert!(sim.run_until(secs(120), || members.iter().all(has_all)));
+    assert_eq!(failures(&members), 0);
+}
+
+#[test]
+fn distant_member_gets_time_to_answer_after_lost_heartbeats() {
+    let sim = Sim::new(1);
+    put_behind_modem(&sim, 7, ms(1_500));
+    let members = cluster(&sim, 20);
+    sim.run_for(secs(20));
+    for _ in 0..5 {
+        sim.isolate(members[7].node.addr());
+        sim.run_for(secs(2));
+        sim.engine().heal();
+        sim.run_for(ms(70_200));
+    }
+    assert_eq!(failures(&members), 0);
 }
 
 #[test]
@@ -201,6 +257,16 @@ fn members_on_one_switch_do_not_wait_for_slow_ones() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn members_of_a_large_site_among_slow_ones_are_told_to_set_a_zone() {
+    let sim = Sim::new(1);
+    sim.engine().record();
+    let _members = mixed_cluster(&sim, 12, 12);
+    sim.run_for(secs(20));
+    assert!(sim.engine().recorded().contains("give each site's members a `zone`"));
+}
+
+#[test]
 fn join_does_not_wait_for_old_messages() {
     let sim = Sim::new(1);
     let members = cluster(&sim, 3);
@@ -212,6 +278,74 @@ fn join_does_not_wait_for_old_messages() {
     assert!(newcomer.node.health().is_ready());
     let received = newcomer.node.stats().bytes_received;
     assert!(received < 60_000, "{received} bytes, beside 400,000 of old messages");
+}
+
+#[test]
+#[ignore = "slow"]
+fn newcomers_that_join_together_over_slow_links_wait_for_the_whole_table() {
+    let sim = Sim::new(1);
+    let first = mixed_cluster(&sim, 0, 1);
+    import(&first[0], 500, 500);
+    let start = |number| {
+        put_behind_modem(&sim, number, ms(50));
+        Member::start(&sim, builder(number))
+    };
+    let newcomers: Vec<Member> = (1..16).map(start).collect();
+    let is_ready = |member: &Member| {
+        let is_ready = member.node.health().is_ready();
+        assert!(!is_ready || member.node.stats().shared_keys == 500, "{}", member.node.addr());
+        is_ready
+    };
+    assert!(sim.run_until(secs(400), || newcomers.iter().filter(|it| is_ready(it)).count() == 15));
+}
+
+#[test]
+fn newcomers_that_are_cut_off_together_wait_for_the_whole_table() {
+    let sim = Sim::new(1);
+    let members = cluster(&sim, 2);
+    import(&members[0], 1_000, 500);
+    let newcomers = [2, 3].map(|number| {
+        put_behind_modem(&sim, number, ms(50));
+        Member::start(&sim, builder(number))
+    });
+    sim.run_for(secs(8));
+    sim.cut(&addrs(&members), &addrs(&newcomers));
+    sim.run_for(secs(90));
+    assert!(newcomers.iter().all(|it| !it.node.health().is_ready()));
+    sim.engine().heal();
+    for newcomer in &newcomers {
+        newcomer.node.wait_joined(secs(60)).unwrap();
+        assert_eq!(newcomer.node.stats().shared_keys, 1_000);
+    }
+}
+
+#[test]
+fn shared_writes_that_overload_a_newcomers_link_do_not_hold_up_its_join() {
+    let sim = Sim::new(1);
+    let members = cluster(&sim, 3);
+    import(&members[0], 300, 1_000);
+    put_behind_modem(&sim, 3, ms(300));
+    let newcomer = Member::start(&sim, builder(3));
+    for number in 0..4_000 {
+        let key = format!("key/{}", number * 7 % 300);
+        members[0].shared.set(&key, &format!("{number:01000}")).unwrap();
+        sim.run_for(STEP);
+    }
+    assert!(newcomer.node.health().is_ready());
+}
+
+#[test]
+fn newcomer_moves_on_from_a_slow_seed() {
+    each_seed(|sim| {
+        put_behind_modem(sim, 0, ms(50));
+        put_behind_modem(sim, 1, ms(50));
+        let members = cluster(sim, 3);
+        import(&members[2], 1_000, 500);
+        settle(sim, &members, 1_000);
+        let newcomer = Member::start(sim, builder(3));
+        newcomer.node.wait_joined(secs(6)).unwrap();
+        assert_eq!(newcomer.node.stats().shared_keys, 1_000);
+    });
 }
 
 #[test]

@@ -70,12 +70,13 @@ proptest! {
             Message::Heartbeat(Heartbeat {
                 counter, status, fingerprint, table_sum: hash,
                 is_joining: counter & 1 == 1, is_answer: counter & 2 == 2,
+                has_slow_link: counter & 4 == 4,
             }),
             Message::Probe(Probe { peer }),
             Message::Report(Report { peer, counter, age: ms(millis) }),
             Message::Rumor(Rumor {
                 id: sequence, is_behind, ack_tenths, acks: &two, records: &one, deltas: &two,
-                shared: &one, is_behind_receiver: id % 3 == 0 }),
+                shared: &one, is_behind_receiver: id % 3 == 0, is_congested: id % 2 == 0 }),
             Message::Records(RecordsMessage { records: &one }),
             Message::Compare(Compare { id, from, parts: &two, table_sum: hash }),
             Message::Digest(DigestMessage {
