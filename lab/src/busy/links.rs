@@ -4,12 +4,15 @@
 //! |---|---|---|
 //! | `lan`, `slow` | 5, 1 | members on the LAN, and behind links |
 //! | `kbit`, `rtt`, `queue` | 256, 50, 2000 | each link's rate, round trip and queue (ms) |
+//! | `policer` | | the links drop what exceeds their queue, but delay nothing |
 //! | `loss`, `zones` | 0 | percent on the links; each slow member gets a zone of its own |
 //! | `rate`, `size` | 0, 100 | messages per second, and their bytes |
 //! | `remote` | | a slow member writes and publishes, instead of one on the LAN |
 //! | `import`, `large`, `burst` | 0 | once: 200-byte shared keys, 60 kB values, messages |
+//! | `many` | 0 | once: 200-byte values in the writer's own map |
 //! | `outage`, `join` | | the last member is offline for so many seconds, or restarts |
 //! | `for`, `seed` | 120, 1 | seconds of measurement after that |
+//! | `trace` | | prints everything that happens meanwhile |
 //!
 //! | column | |
 //! |---|---|
@@ -19,6 +22,7 @@
 //! | lapsed | seconds for which a member lacked the publisher's key with a TTL of 30 s |
 //! | false | reports of members as failed, other than for the outage |
 //! | kB/s | what the last member received in the last 20 s |
+//! | sent | the kB that the writer sent until all had caught up |
 
 use std::time::Duration;
 
@@ -36,6 +40,7 @@ pub const TABLE: &[&str] = &[
     "rate=80,rtt=1500",
     "rate=80,queue=50",
     "rate=80,loss=30,rtt=100,queue=500",
+    "rate=80,policer,queue=190",
     "rate=400",
     "rate=3,size=3000",
     "rate=30,size=3000",
@@ -56,7 +61,8 @@ const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 
 pub fn table(rows: &[&str]) {
-    println!("{:44} caught up    got missed    p50    p99    LAN lapsed  false   kB/s", "settings");
+    let columns = "caught up    got missed    p50    p99    LAN lapsed  false   kB/s   sent";
+    println!("{:44} {columns}", "settings");
     for row in rows {
         Run::new(Settings(row)).measure();
     }
@@ -91,7 +97,9 @@ impl<'a> Run<'a> {
         let sim = Sim::new(settings.number("seed", 1));
         let loss = Faults::NONE.with_loss(settings.number("loss", 0) as f64 / 100.0);
         let lan = settings.number("lan", 5);
-        let link = Link::UNLIMITED
+        let kind =
+            if settings.has("policer") { Link::UNLIMITED.with_policer() } else { Link::UNLIMITED };
+        let link = kind
             .with_bytes_per_second(settings.number("kbit", 256) * 125)
             .with_queue(MS * settings.number("queue", 2_000) as u32)
             .with_delay(MS * settings.number("rtt", 50) as u32 / 2);
@@ -125,26 +133,32 @@ impl<'a> Run<'a> {
     fn measure(mut self) {
         let settings = self.settings;
         self.run_for(SECOND * if settings.has("join") { 70 } else { 10 }, |_| false);
+        let sent = self.writer.stats().bytes_sent;
+        if settings.has("trace") {
+            self.sim.engine().record();
+        }
         self.disturb();
         let start = self.sim.elapsed();
         let goal = if settings.has("join") { 0 } else { self.published.len() };
         let length = SECOND * settings.number("for", 120) as u32;
         let has_caught_up = self.run_for(length, |run| run.has_caught_up(goal));
         let caught_up = if has_caught_up { self.sim.elapsed() - start } else { Duration::MAX };
+        let sent = (self.writer.stats().bytes_sent - sent) / 1_000;
         self.run_for(length.saturating_sub(caught_up).saturating_sub(SECOND * 20), |_| false);
         let received = self.last().node.stats().bytes_received;
         let published = self.published.len();
         self.run_for(SECOND * 20, |_| false);
         let rate = (self.last().node.stats().bytes_received - received) as f64 / 20e3;
 
+        print!("{}", self.sim.engine().recorded());
         let lan = settings.number("lan", 5) as usize;
         let mut on_the_lan: Vec<_> =
-            self.members[1..lan].iter().flat_map(|it| it.delays.clone()).collect();
+            self.members.iter().take(lan).skip(1).flat_map(|it| it.delays.clone()).collect();
         let last = self.members.last_mut().expect("a member");
         let expected = last.latest.max(published) - last.first.unwrap_or(0);
         let got = last.delays.len() as f64 / expected.max(1) as f64;
         println!(
-            "{:44} {:>9} {:5.0}% {:6} {:6} {:6} {:6} {:6} {:6} {rate:6.1}",
+            "{:44} {:>9} {:5.0}% {:6} {:6} {:6} {:6} {:6} {:6} {rate:6.1} {sent:6}",
             settings.0,
             if has_caught_up { format!("{:.1}", caught_up.as_secs_f64()) } else { "never".into() },
             got * 100.0,
@@ -167,6 +181,9 @@ impl<'a> Run<'a> {
         for number in 0..settings.number("large", 0) {
             self.writer.set(&format!("large/{number}"), &format!("{number:060000}")).expect("room");
         }
+        for number in 0..settings.number("many", 0) {
+            self.writer.set(&format!("many/{number}"), &format!("{number:0200}")).expect("room");
+        }
         self.owed_messages += settings.number("burst", 0) as f64;
         self.publish();
         let outage = SECOND * settings.number("outage", 0) as u32;
@@ -188,12 +205,15 @@ impl<'a> Run<'a> {
 
     fn has_caught_up(&self, messages: usize) -> bool {
         let large = self.settings.number("large", 0) as usize;
+        let many = self.settings.number("many", 0) as usize;
         let imported = self.settings.number("import", 0) as usize;
         self.members.iter().all(|Member { node, latest, .. }| {
             *latest >= messages
                 && node.health().is_ready()
                 && node.stats().shared_keys == imported
                 && node.find("large/").len() == large
+                && (many == 0
+                    || node.get(self.writer.addr(), &format!("many/{}", many - 1)).is_some())
         })
     }
 
