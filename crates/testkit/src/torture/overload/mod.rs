@@ -274,8 +274,11 @@ impl Cluster<'_> {
 
     /// How much longer than on a LAN a member may take to get this many bytes from `source`.
     fn time_for(&self, source: usize, member: usize, bytes: usize) -> Duration {
-        if self.links.of(source).is_lan() {
-            self.links.between(source, member).time_for(bytes)
+        if self.share_the_lan(source, member) {
+            Duration::ZERO
+        } else if self.links.of(source).is_lan() {
+            // The member's neighbors may all be remote too.
+            self.links.time_for(bytes * self.links.hops().max(1))
         } else {
             // The source's uplink carries a copy or two, which other remote members then relay.
             self.links.time_for(bytes * self.links.hops().max(2))
