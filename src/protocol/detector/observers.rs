@@ -37,6 +37,8 @@ const MIN_PROBE_GAP: Duration = Duration::from_millis(10);
 const UNANSWERED: u8 = 3;
 /// A member may take up to this many intervals to answer a probe.
 const ANSWER_INTERVALS: u32 = 2;
+/// How much longer a distant newcomer waits for a member's first heartbeat.
+const NEWCOMER_INTERVALS: u32 = 10;
 /// The number of random members that probe a silent member on an observer's behalf, as in SWIM (Das
 /// et al. 2002, section 3.1).
 const RELAYS: usize = 2;
@@ -573,6 +575,7 @@ impl Observers {
 
     /// Probes members whose heartbeats are late, and reports any that stay silent.
     pub(crate) fn handle_deadline(&mut self, cx: &mut Context, isolation: &mut Isolation) {
+        self.timeouts.set_distance(cx.round_trip.mean(), cx.has_joined);
         for index in 0..self.observed.len() {
             if cx.awake >= self.timeouts.due(&self.observed[index]) {
                 self.handle_silence(cx, index, isolation);
@@ -691,6 +694,8 @@ struct Timeouts {
     failure: Parameters,
     /// The failure timeout for a member that hasn't sent a heartbeat yet.
     first: Duration,
+    /// What this node's own distance from the others adds to that.
+    distance: Duration,
 }
 
 impl Timeouts {
@@ -709,6 +714,18 @@ impl Timeouts {
             probe: Parameters::new(&probe, interval),
             failure: Parameters::new(&failure, interval),
             first: interval.mul_f64(1.5 + tolerance.max(1.0)),
+            distance: Duration::ZERO,
+        }
+    }
+
+    /// Allows for a round trip that is too long for the usual timeout. A newcomer is still more
+    /// patient then, because its join fills its link before it has measured much.
+    fn set_distance(&mut self, round_trip: Duration, has_joined: bool) {
+        // Until the first sample, it could be that long (RFC 6298, section 2.1).
+        let round_trip = if round_trip.is_zero() { self.interval } else { round_trip };
+        self.distance = round_trip.saturating_sub(self.interval / 4) * 3;
+        if !has_joined && !self.distance.is_zero() {
+            self.distance += self.interval * NEWCOMER_INTERVALS;
         }
     }
 
@@ -719,7 +736,8 @@ impl Timeouts {
             return observed.detector.suspect_at(&self.probe).unwrap_or(observed.since);
         }
         let gap = if count == 1 { self.interval / 10 } else { self.interval / 4 };
-        let next_probe = last + gap.max(MIN_PROBE_GAP);
+        let shortest_gap = if observed.counter == 0 { self.distance / 8 } else { Duration::ZERO };
+        let next_probe = last + gap.max(shortest_gap).max(MIN_PROBE_GAP);
         // The report does not have to wait for the next probe.
         let report = self.reports_at(observed);
         if is_confirmed && report > last { next_probe.min(report) } else { next_probe }
@@ -730,7 +748,8 @@ impl Timeouts {
     /// A member that has never answered gets a head start. While a cluster is starting, observers
     /// change constantly and answers are slow, and indirect probes would only add to the load.
     fn asks_others_from(&self, observed: &Observed) -> Instant {
-        if observed.counter == 0 { observed.since + self.first / 3 } else { observed.since }
+        let head_start = self.first / 3 + self.distance;
+        if observed.counter == 0 { observed.since + head_start } else { observed.since }
     }
 
     /// When to report a member. A confirmed silence is reported early, so that the suspicion ends
@@ -746,7 +765,8 @@ impl Timeouts {
     }
 
     fn fails_at(&self, observed: &Observed) -> Instant {
-        observed.detector.suspect_at(&self.failure).unwrap_or(observed.since + self.first)
+        let first = observed.since + self.first + self.distance;
+        observed.detector.suspect_at(&self.failure).unwrap_or(first)
     }
 }
 
@@ -757,6 +777,7 @@ mod tests {
     #[test]
     fn member_that_has_never_answered_is_probed_directly_at_first() {
         let cx = &mut Context::with_peers(20);
+        cx.round_trip.sample(cx.now, Duration::from_millis(1));
         let mut observers = Observers::new(cx.now, &cx.config, &cx.members, &mut cx.rng);
         observers.observe(cx.awake, cx.members.alive()[0]);
         let datagrams_of_each_probe = [(); 5].map(|()| {

@@ -141,8 +141,11 @@ impl Pull {
     /// Whether the pull would be much better off with another server.
     pub(super) fn prefers(&self, cx: &Context, other: PeerAddr) -> bool {
         let current = cx.estimate(self.server.peer());
-        let is_faster = cx.estimate(other).throughput() > current.throughput() * 2.0;
-        other != self.server.peer() && (is_faster || current.is_silent() || self.is_queued())
+        let path = cx.estimate(other);
+        // Only trying it can tell how fast an unmeasured path is.
+        let is_faster = path.current().is_none() || path.throughput() > current.throughput() * 2.0;
+        let is_stuck = current.is_silent() || self.is_queued();
+        other != self.server.peer() && (is_stuck || (is_faster && self.pages > 0))
     }
 
     /// Continues with another server after the page that is under way.

@@ -200,6 +200,19 @@ fn distant_member_gets_time_to_answer_after_lost_heartbeats() {
 }
 
 #[test]
+fn distant_newcomer_suspects_nobody() {
+    let sim = Sim::new(1);
+    let members = cluster(&sim, 30);
+    put_behind_modem(&sim, 30, ms(1_500));
+    sim.engine().record();
+    let seeds = (0..30).fold(at(30), |builder, number| builder.seed(addr(number)));
+    let _newcomer = Member::join(&sim, seeds);
+    sim.run_for(secs(10));
+    assert!(!sim.engine().recorded().contains("refuted"));
+    assert_eq!(failures(&members), 0);
+}
+
+#[test]
 fn messages_and_shared_writes_leave_at_once_beside_routine_chatter() {
     let sim = Sim::new(1);
     let members = cluster(&sim, 12);
@@ -342,8 +355,13 @@ fn newcomer_moves_on_from_a_slow_seed() {
         let members = cluster(sim, 3);
         import(&members[2], 1_000, 500);
         settle(sim, &members, 1_000);
+        sim.run_for(secs(20));
         let newcomer = Member::start(sim, builder(3));
-        newcomer.node.wait_joined(secs(6)).unwrap();
+        // The fast member would otherwise be the first to answer.
+        sim.cut(&[newcomer.node.addr()], &addrs(&members[2..]));
+        sim.run_for(secs(1));
+        sim.heal();
+        newcomer.node.wait_joined(secs(8)).unwrap();
         assert_eq!(newcomer.node.stats().shared_keys, 1_000);
     });
 }
