@@ -35,7 +35,7 @@ const MIN_PROBE_GAP: Duration = Duration::from_millis(10);
 /// A silent member is reported after this many unanswered probes, or earlier if another observer
 /// confirms the silence.
 const UNANSWERED: u8 = 3;
-/// A member may take up to this many intervals to answer a probe.
+/// A slow link may hold up a heartbeat, or the answer to a probe, for this many intervals.
 const ANSWER_INTERVALS: u32 = 2;
 /// How much longer a distant newcomer waits for a member's first heartbeat.
 const NEWCOMER_INTERVALS: u32 = 10;

@@ -35,7 +35,7 @@ pub(crate) struct Flight {
 /// The delays of a path when a flight arrived.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Delays {
-    /// The round trip without any queue.
+    /// The round trip without any queue. For answers on a lossy path, it includes a timeout.
     pub(super) base: Duration,
     /// How long the end of the flight has waited in queues.
     pub(crate) queued: Duration,

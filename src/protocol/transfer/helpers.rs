@@ -2,7 +2,8 @@
 //!
 //! Every member has every map, so there is no need to put all the load on the seed. A joining node
 //! picks a few helpers, from its own zone if possible, and sends its requests to them in turn. It
-//! sticks with those few because the first request to an address costs an extra round trip.
+//! sticks with those few because the first request to an address costs an extra round trip, and
+//! only adds a peer that turns out to be much nearer.
 
 use fastrand::Rng;
 

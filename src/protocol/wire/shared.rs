@@ -8,7 +8,7 @@ use crate::msgpack::{Malformed, Reader, Write};
 use crate::protocol::state::{BUCKETS, SharedFields, SharedRecord, TableSnapshot, ValueId};
 use crate::protocol::wire::records::{Ranges, reads};
 
-/// A page ends with the item that takes it to this size.
+/// At the latest, a page ends with the item that takes it beyond this size.
 pub const PAGE_BYTES: usize = 128 << 10;
 /// The maximum size of an item, excluding its key and record: array 1, lengths 3 and 5, TTL 9.
 pub(crate) const SHARED_ITEM_BYTES: usize = 18;
