@@ -4,7 +4,13 @@
 export LC_ALL=C
 
 record() { # EVENT ID [JSON]
-  echo "$EPOCHREALTIME $CHAOS_WORKER $1 $2 ${3:-"{}"}" >> "$CHAOS_LEDGER"
+  local line="$EPOCHREALTIME $CHAOS_WORKER $1 $2 ${3:-"{}"}"
+  # The shell writes a long line in pieces, and another worker's line could land between them.
+  if [ ${#line} -lt 1000 ]; then
+    echo "$line"
+  else
+    dd obs=1048576 <<< "$line" 2> /dev/null
+  fi >> "$CHAOS_LEDGER"
 }
 
 seconds() { printf '%d.%03d' $(($1 / 1000)) $(($1 % 1000)); } # MILLISECONDS
