@@ -11,7 +11,8 @@
 //! 2. **It has joined a peer that is ready**, through its seeds or a requested join. It knows the
 //!    same members as that peer, and has all of their maps and the shared keys (see `progress`).
 //! 3. **It starts a cluster with a peer that isn't ready either.** It has waited for its seeds, has
-//!    the same state as above, and one of these is true:
+//!    the same state as above, and every live peer has said that it isn't ready (or has had ten
+//!    times as long to answer). Besides, one of these is true:
 //!    - It is a seed, unless its table is *missing*: its data directory has none, and it lists other
 //!      seeds, which may have the cluster's table.
 //!    - It is a seed whose table is missing, and it now has the peer's table. If that is empty, the
@@ -30,6 +31,7 @@ mod progress;
 mod remembered;
 mod seed;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -106,6 +108,8 @@ pub(super) struct Joiner {
     /// When this node may fall back on that table. `None` once that time has passed.
     offline_at: Option<Instant>,
     has_met_ready_peer: bool,
+    /// The peers whose last heartbeat said that they are joining. Empty once this node is ready.
+    newcomers: BTreeSet<PeerAddr>,
     /// When there was last a sign of a running cluster, although none of its members got through.
     sign_of_a_cluster: Option<Instant>,
     contacts: Contacts,
@@ -137,6 +141,7 @@ impl Joiner {
             saved_table: SavedTable::NoDirectory,
             offline_at: Some(cx.now + OFFLINE_TIMEOUT),
             has_met_ready_peer: false,
+            newcomers: BTreeSet::new(),
             sign_of_a_cluster: None,
             contacts,
             silent: Vec::new(),
@@ -300,11 +305,12 @@ impl Joiner {
         peer: PeerAddr,
         heartbeat: &Heartbeat,
     ) {
+        // Two newcomers must not mistake each other for the cluster, unless there seems to be none.
+        let peer_has_joined = !heartbeat.is_joining;
+        let are_all_newcomers = self.call_the_roll(cx, peer, peer_has_joined);
         if !agrees_on_members(&cx.members, heartbeat.fingerprint) {
             return;
         }
-        // Two newcomers must not mistake each other for the cluster, unless there seems to be none.
-        let peer_has_joined = !heartbeat.is_joining;
         if self.initial.is_searching() {
             // If the peer is a newcomer too, that explains the earlier contact. A real cluster
             // would try again.
@@ -312,7 +318,8 @@ impl Joiner {
                 self.sign_of_a_cluster = None;
             }
             self.has_met_ready_peer = peer_has_joined;
-            let starts_cluster = self.initial.has_waited(cx.now, cx.me())
+            let starts_cluster = are_all_newcomers
+                && self.initial.has_waited(cx.now, cx.me())
                 && self.may_start_cluster_with(cx, peer, heartbeat.table_sum);
             if peer_has_joined || starts_cluster {
                 self.initial.agree(cx, peer, heartbeat);
@@ -322,12 +329,39 @@ impl Joiner {
             if !join.is_searching() {
                 continue;
             }
-            let has_cluster = peer_has_joined || join.has_waited(cx.now, cx.me());
+            let has_waited = join.has_waited(cx.now, cx.me());
+            let has_cluster = peer_has_joined || has_waited && (are_all_newcomers || cx.has_joined);
             // Any other peer may be from this node's own side, and know little of the seeds' cluster.
             if has_cluster && join.live_seeds(&cx.members).any(|seed| seed == peer) {
                 join.agree(cx, peer, heartbeat);
             }
         }
+    }
+
+    /// Notes whether a peer has joined, and returns whether all live peers are known to be joining,
+    /// apart from any that this node has waited for in vain.
+    ///
+    /// Silence proves nothing, because the one member that is ready may be far away, or lost in a
+    /// crowd. So while this node might start a cluster, each newcomer's heartbeat prompts a probe
+    /// of a peer that may be ready, whose answer is the next heartbeat.
+    fn call_the_roll(&mut self, cx: &mut Context, peer: PeerAddr, peer_has_joined: bool) -> bool {
+        let might_start = self.initial.is_seed()
+            || self.saved_table == SavedTable::Found
+            || !self.requests.is_empty();
+        if peer_has_joined || !might_start || !self.initial.is_searching() {
+            self.newcomers.remove(&peer);
+            return false;
+        }
+        self.newcomers.insert(peer);
+        let alive = cx.members.alive();
+        let (before, after) = alive.split_at(cx.rng.usize(..=alive.len()));
+        let is_new = |member: &Member| cx.now - member.since() < self.initial.long_patience();
+        let is_awaited = |peer: &&PeerAddr| {
+            !self.newcomers.contains(peer) && cx.members.get(**peer).is_some_and(is_new)
+        };
+        let Some(&unheard) = after.iter().chain(before).find(is_awaited) else { return true };
+        cx.send_probe(unheard);
+        false
     }
 
     /// Whether this node may start a cluster with a peer that is joining too.
@@ -460,6 +494,7 @@ impl Joiner {
         }
         if self.initial.is_done() {
             become_ready(cx);
+            self.newcomers = BTreeSet::new();
             if !self.has_met_ready_peer {
                 cx.notify(Notice::StartedCluster);
             }
@@ -505,6 +540,7 @@ impl Joiner {
     /// answering this node.
     pub(super) fn handle_interval(&mut self, cx: &mut Context, silent: Vec<PeerAddr>) {
         self.silent = silent;
+        self.newcomers.retain(|peer| cx.members.is_alive(*peer));
         if let Some(remembered) = &mut self.remembered {
             remembered.refresh(&cx.members);
         }

@@ -136,6 +136,10 @@ impl Join {
         (self.interval * 3).max(Duration::from_secs(1))
     }
 
+    pub(super) fn long_patience(&self) -> Duration {
+        self.patience() * LONG_PATIENCE
+    }
+
     /// Whether a running cluster has had time to answer, or to find this node as its seed.
     pub(super) fn has_waited(&self, now: Instant, me: PeerAddr) -> bool {
         if self.seeds.iter().any(|seed| seed.is_untried(me)) {
@@ -146,7 +150,7 @@ impl Join {
     }
 
     pub(super) fn has_waited_long(&self, now: Instant) -> bool {
-        now >= self.waiting_since + self.patience() * LONG_PATIENCE
+        now >= self.waiting_since + self.long_patience()
     }
 
     /// Notes the result of contacting an address, in case it belongs to a seed.
