@@ -324,8 +324,8 @@ impl Estimates {
 
     /// How many more bytes this node may ask a peer for.
     ///
-    /// What limits several narrow paths is probably this node's own link, so they share a window. It
-    /// holds at least what the slowest link carries in a round trip.
+    /// What limits several narrow paths is probably this node's own link, so they share a window.
+    /// It holds at least what the slowest link carries in a round trip.
     pub(crate) fn room(&self, now: Instant, peer: PeerAddr) -> usize {
         let estimate = self.get(peer, RoundTrip::UNKNOWN);
         let room = estimate.incoming.size().saturating_sub(estimate.requested);
@@ -353,12 +353,6 @@ impl Estimates {
     pub(crate) fn nearest(&self, is_eligible: impl Fn(PeerAddr) -> bool) -> Option<PeerAddr> {
         let eligible = self.0.iter().filter(|kept| is_eligible(kept.peer));
         eligible.filter_map(|kept| Some((kept.estimate.current()?, kept.peer))).min().map(|it| it.1)
-    }
-
-    /// The peer with the highest throughput, among those that `is_eligible`.
-    pub(crate) fn fastest(&self, is_eligible: impl Fn(PeerAddr) -> bool) -> Option<PeerAddr> {
-        let eligible = self.0.iter().filter(|kept| is_eligible(kept.peer));
-        eligible.max_by_key(|kept| kept.estimate.throughput() as u64).map(|kept| kept.peer)
     }
 
     pub(crate) fn drop_unused(&mut self, now: Instant) {

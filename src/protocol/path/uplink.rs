@@ -2,8 +2,8 @@
 //!
 //! Each member paces the answers that it asks for, but it can't know how many others are asking,
 //! and each link knows only its own rumors. So a ping follows them all. It waits in the same queue,
-//! and its return shows that they have left, and how long that took. If it is late, the queue may be at the other end, so the next pings go
-//! to several peers, and only the quickest counts.
+//! and its return shows that they have left, and how long that took. If it is late, the queue may
+//! be at the other end, so the next pings go to several peers, and only the quickest counts.
 //!
 //! A ping that is lost or has far to go is no reason to stop, so the node may always keep sending
 //! at the rate that the uplink is known to carry.

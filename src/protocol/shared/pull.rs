@@ -144,8 +144,11 @@ impl Pull {
         let path = cx.estimate(other);
         // Only trying it can tell how fast an unmeasured path is.
         let is_faster = path.current().is_none() || path.throughput() > current.throughput() * 2.0;
-        let is_stuck = current.is_silent() || self.is_queued();
-        other != self.server.peer() && (is_stuck || (is_faster && self.pages > 0))
+        other != self.server.peer() && (self.is_stuck(cx) || (is_faster && self.pages > 0))
+    }
+
+    fn is_stuck(&self, cx: &Context) -> bool {
+        self.is_queued() || cx.estimate(self.server.peer()).is_silent()
     }
 
     /// Continues with another server after the page that is under way.
@@ -155,7 +158,7 @@ impl Pull {
 
     /// Changes servers if that is planned, and no part of a page would be lost for nothing.
     fn move_if_due(&mut self, cx: &mut Context) {
-        let is_working = !self.is_broken && !cx.estimate(self.server.peer()).is_silent();
+        let is_working = !self.is_broken && !self.is_stuck(cx);
         if is_working && (self.partial.is_some() || self.requests.is_pending()) {
             return;
         }

@@ -192,24 +192,26 @@ impl Repair {
         }
     }
 
-    /// The pull with which a newcomer fetches the table. Any established member can continue it.
+    /// The pull with which a newcomer fetches the table. Any established member can continue it,
+    /// even if it began with another newcomer.
     fn first_fetch(&mut self, cx: &Context) -> Option<&mut Pull> {
-        let is_first_fetch = |running: &&mut Running| {
-            running.candidate.is_some_and(|it| it.is_established && it.handover.is_none())
-        };
+        let is_first_fetch =
+            |running: &&mut Running| running.candidate.is_some_and(|it| it.handover.is_none());
         let running = self.running.iter_mut().find(is_first_fetch);
         running.filter(|_| cx.may_lack_state()).map(|running| &mut running.pull)
     }
 
     /// Asks for heartbeats, which tell who has the table. The regular ones may all come from other
-    /// newcomers, and a node that heard from nobody else would stop waiting for it.
+    /// newcomers, and a node that heard from nobody else would stop waiting for it. A random member
+    /// may turn out to be a better source.
     fn probe_sources(&mut self, cx: &mut Context) {
         let source = self.source.filter(|peer| cx.members.is_alive(*peer));
-        let source = source.or_else(|| cx.sample(1).pop());
-        let fastest = cx.estimates.fastest(|peer| cx.members.is_alive(peer));
-        let better =
-            fastest.filter(|it| self.first_fetch(cx).is_some_and(|pull| pull.prefers(cx, *it)));
-        for peer in source.into_iter().chain(better) {
+        let random = cx.sample(1).pop();
+        let is_wanted = |other: &PeerAddr| {
+            source.is_none() || self.first_fetch(cx).is_some_and(|pull| pull.prefers(cx, *other))
+        };
+        let other = random.filter(is_wanted);
+        for peer in source.into_iter().chain(other) {
             cx.send_probe(peer);
         }
     }
