@@ -318,8 +318,8 @@ impl Context {
         sent
     }
 
-    /// Sends a request. Losing it would leave the path idle until its timeout, so on a lossy path it
-    /// goes out twice. The receiver's replay window drops the second copy.
+    /// Sends a request. Losing it would leave the path idle until its timeout, so on a lossy path
+    /// it goes out twice. The receiver's replay window drops the second copy.
     pub(crate) fn send_request(&mut self, path: &Path, request: &Message<'_>) {
         self.send(path, request);
         if path.is_validated && self.estimate(path.peer()).is_lossy() {
@@ -361,7 +361,7 @@ impl Context {
     /// Asks a peer to return a ping.
     pub(crate) fn send_ping(&mut self, peer: PeerAddr, id: u32) {
         let path = self.path_to(peer).bare();
-        self.send(&path, &Message::Ping(Ping { id, is_answer: false }));
+        self.send(&path, &Message::Ping(Ping { id, is_answer: false, wants_relay: false }));
     }
 
     /// The bytes available for the lists in a message, if the datagram has to fit any path.

@@ -51,7 +51,8 @@ impl Pings {
     /// Answers a peer's ping, or records its answer to one of this node's pings.
     pub(super) fn handle(&mut self, cx: &mut Context, sender: &Sender, ping: Ping) {
         if !ping.is_answer {
-            cx.send(&sender.path.bare(), &Message::Ping(Ping { is_answer: true, ..ping }));
+            let answer = Ping { id: ping.id, is_answer: true, wants_relay: false };
+            cx.send(&sender.path.bare(), &Message::Ping(answer));
             return;
         }
         let is_answered = |sent: &&mut Sent| sent.id.0 == ping.id && sent.peer == sender.peer;

@@ -5,6 +5,9 @@
 //! the network, so two servers on one switch may have only slow members between them. A node with
 //! slow neighbors therefore pings other members, and links to those on its own network, like the
 //! proximity neighbors in GoCast (Tang, Chang, Ward 2005).
+//!
+//! That gets its own changes out. To get the others' changes in, a node with at most one fast
+//! neighbor also asks two of those members to relay them.
 
 use std::time::Duration;
 
@@ -12,16 +15,20 @@ use log::Level;
 
 use crate::instant::Instant;
 use crate::member::PeerAddr;
+use crate::protocol::broadcast::link::Role;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::path::{LOCAL_ROUND_TRIP, is_much_longer};
 use crate::protocol::ring::Ring;
 use crate::protocol::state::Members;
+use crate::protocol::wire::{Message, Ping};
 
 /// The maximum number of zones to which an owner sends its changes directly.
 const MAX_ZONES: usize = 16;
-/// The maximum number of members on its own network to which it does.
+/// The maximum number of members on its own network to which it does, and to which a node relays.
 const MAX_LOCAL: usize = 8;
+/// How many members a node asks to relay. With two, a random graph is almost surely connected.
+const RELAYS: usize = 2;
 /// An owner chooses among this many members. With zones, that also caps how many owners link to any
 /// one member, however small its zone is.
 const CANDIDATES: usize = 48;
@@ -43,10 +50,15 @@ pub(super) struct Search {
     pinged: Vec<Pinged>,
     /// The neighbors count as slow until this time.
     needed_until: Instant,
-    /// Whether this node has changed anything since the last search began.
-    has_written: bool,
+    /// Whether this node has searched, and hasn't changed anything since.
+    is_settled: bool,
     next: Instant,
     pause: Duration,
+    /// The members that this node has asked to relay, and when it has to ask again.
+    relays: Vec<PeerAddr>,
+    next_request: Instant,
+    /// The members that have asked this node to relay, and until when.
+    relayed_to: Vec<(PeerAddr, Instant)>,
     warnings: Limiter,
 }
 
@@ -60,16 +72,20 @@ struct Pinged {
 impl Direct {
     pub(super) fn new(members: &Members) -> Self {
         if members.own_zone().is_none() {
-            return Direct::Local(Search { has_written: true, ..Search::default() });
+            return Direct::Local(Search::default());
         }
         Direct::OtherZones(Ring::new(Ring::SHORTCUTS, members.me(), CANDIDATES, &[], members))
     }
 
     /// The choice of zones only changes when the membership does, so that the receivers see no
     /// gaps.
-    pub(super) fn peers(&self, members: &Members) -> Vec<PeerAddr> {
+    pub(super) fn links(&self, members: &Members) -> Vec<(PeerAddr, Role)> {
         let candidates = match self {
-            Direct::Local(search) => return search.found.clone(),
+            Direct::Local(search) => {
+                let relayed_to = search.relayed_to.iter().map(|(peer, _)| (*peer, Role::Relay));
+                let found = search.found.iter().map(|peer| (*peer, Role::Direct));
+                return relayed_to.chain(found).collect();
+            }
             Direct::OtherZones(ring) => ring.successors(),
         };
         let mut zones = vec![members.own_zone()];
@@ -78,7 +94,7 @@ impl Direct {
             let zone = members.zone(peer);
             if chosen.len() < MAX_ZONES && !zones.contains(&zone) {
                 zones.push(zone);
-                chosen.push(peer);
+                chosen.push((peer, Role::Direct));
             }
         }
         chosen
@@ -91,7 +107,10 @@ impl Direct {
             Direct::Local(search) => search,
         };
         if !cx.members.is_alive(peer) {
-            return search.found.extract_if(.., |found| *found == peer).count() > 0;
+            let before = search.found.len() + search.relayed_to.len();
+            search.found.retain(|found| *found != peer);
+            search.relayed_to.retain(|(receiver, _)| *receiver != peer);
+            return search.found.len() + search.relayed_to.len() < before;
         }
         if cx.now < search.needed_until && search.to_ping.len() < CANDIDATES {
             search.to_ping.push(peer);
@@ -101,7 +120,7 @@ impl Direct {
 
     pub(super) fn note_own_change(&mut self) {
         if let Direct::Local(search) = self {
-            search.has_written = true;
+            search.is_settled = false;
         }
     }
 }
@@ -112,30 +131,58 @@ impl Search {
         let shortest_pause = cx.config.interval * SEARCH_INTERVALS;
         let slow = neighbors.iter().filter(|peer| is_slow(cx, **peer)).count();
         let is_needed = slow > 0 && slow * 2 >= neighbors.len();
+        self.relayed_to.retain(|(_, until)| cx.now < *until);
         if is_needed {
             self.needed_until = cx.now + shortest_pause;
         } else if cx.now >= self.needed_until {
-            *self = Search { has_written: self.has_written, ..Search::default() };
+            let relayed_to = std::mem::take(&mut self.relayed_to);
+            *self = Search { relayed_to, ..Search::default() };
             return;
         }
         // A slow link may look fast while it is idle.
         self.to_ping.extend(self.found.extract_if(.., |peer| is_slow(cx, *peer)));
-        if is_needed && cx.now >= self.next && std::mem::take(&mut self.has_written) {
+        if is_needed && cx.now >= self.next && !self.is_settled {
+            self.is_settled = true;
             self.pause = (self.pause * 2).clamp(shortest_pause, shortest_pause * 10);
             self.next = cx.now + self.pause;
             self.to_ping = cx.sample(CANDIDATES);
         }
         self.to_ping.retain(|peer| !neighbors.contains(peer) && !self.found.contains(peer));
+        if slow + 1 >= neighbors.len() {
+            self.ask_for_relays(cx);
+        }
         self.pinged.clear();
         if self.found.len() < MAX_LOCAL {
             self.ping(cx);
         } else if !self.to_ping.is_empty() && self.warnings.allows(cx.now, self.pause, 1) {
             let text = format!(
                 "this node's neighbors are slow or far away, so it sends its changes directly to \
-                 {MAX_LOCAL} members on its own network, but any others may have to wait for them \
-                 to pass through a slow member; give each site's members a `zone`"
+                 {MAX_LOCAL} members on its own network, but any others may have to wait for routine \
+                 changes to pass through a slow member; give each site's members a `zone`"
             );
             cx.out.log(Level::Warn, text);
+        }
+    }
+
+    /// Asks again when the choice changes, and often enough that one request may be lost.
+    fn ask_for_relays(&mut self, cx: &mut Context) {
+        let chosen = &self.found[..self.found.len().min(RELAYS)];
+        if self.relays == chosen && cx.now < self.next_request {
+            return;
+        }
+        self.relays = chosen.to_vec();
+        self.next_request = cx.now + cx.config.interval * SEARCH_INTERVALS / 3;
+        for &peer in &self.relays {
+            let ping = Ping { id: 0, is_answer: false, wants_relay: true };
+            cx.send(&cx.path_to(peer).bare(), &Message::Ping(ping));
+        }
+    }
+
+    /// Handles a member's request to relay changes to it.
+    pub(super) fn relay_to(&mut self, cx: &Context, peer: PeerAddr) {
+        self.relayed_to.retain(|(receiver, _)| *receiver != peer);
+        if self.relayed_to.len() < MAX_LOCAL && cx.members.is_alive(peer) {
+            self.relayed_to.push((peer, cx.now + cx.config.interval * SEARCH_INTERVALS));
         }
     }
 

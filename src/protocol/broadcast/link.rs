@@ -45,6 +45,8 @@ pub(super) enum Role {
     Neighbor,
     /// The peer gets only this node's own changes (see `direct`).
     Direct,
+    /// The peer also gets every change that someone is waiting for, because it has asked for them.
+    Relay,
 }
 
 /// Whether a node is falling behind, as it tells the peer at the other end of a link.
@@ -153,7 +155,7 @@ impl Link {
         };
         // The mesh delivers the change anyway, so it isn't worth a place in a queue.
         let is_paused =
-            self.role == Role::Direct && cx.estimate(self.peer).is_congested(cx.now - PAUSE);
+            self.role != Role::Neighbor && cx.estimate(self.peer).is_congested(cx.now - PAUSE);
         if !is_needed || is_paused {
             return;
         }
@@ -254,7 +256,7 @@ impl Link {
         let was_awaited = self.is_awaited;
         self.is_awaited &= self.queue.has_maps();
         // A direct link needs acks only to notice congestion, which occasional rumors can't cause.
-        if self.role == Role::Direct && now - self.last_sent >= BACKLOG_AFTER {
+        if self.role != Role::Neighbor && now - self.last_sent >= BACKLOG_AFTER {
             return self.send_with_acks(cx, batch.rumor(), lag);
         }
         let id = ids.next();

@@ -7,8 +7,8 @@
 //! whatever is lost.
 //!
 //! Routine changes wait for the next batch. Changes that someone is waiting for leave early, on
-//! every link that has room. An owner also sends its changes directly to the members that the mesh
-//! would reach only by a detour (see `direct`).
+//! every link that has room. Extra links serve the members that the mesh would reach only by a
+//! detour (see `direct`).
 
 mod direct;
 mod ids;
@@ -143,6 +143,12 @@ impl Broadcast {
 
     pub(super) fn handle_ping(&mut self, cx: &mut Context, sender: &Sender, ping: Ping) {
         if !ping.is_answer {
+            if ping.wants_relay
+                && let Direct::Local(search) = &mut self.direct
+            {
+                search.relay_to(cx, sender.peer);
+                self.update_links(cx);
+            }
             return;
         }
         let now = cx.now;
@@ -162,7 +168,7 @@ impl Broadcast {
             let neighbors = ring.successors().chain(ring.predecessors());
             wanted.extend(neighbors.map(|peer| (peer, Role::Neighbor)));
         }
-        wanted.extend(self.direct.peers(&cx.members).into_iter().map(|peer| (peer, Role::Direct)));
+        wanted.extend(self.direct.links(&cx.members));
         let is_old = |link: &mut Link| {
             wanted.iter().find(|(peer, _)| *peer == link.peer) != Some(&(link.peer, link.role))
         };
@@ -239,7 +245,8 @@ impl Broadcast {
         }
         let goes_direct = is_own && !self.zone_budget.is_paused(cx.now);
         for link in &mut self.links {
-            if link.role == Role::Neighbor || goes_direct {
+            let is_relayed = link.role == Role::Relay && urgency != Urgency::Routine;
+            if link.role == Role::Neighbor || goes_direct || is_relayed {
                 link.add(cx, item.clone(), urgency);
             }
         }

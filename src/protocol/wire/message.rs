@@ -23,6 +23,9 @@ pub const FIELD_BYTES: usize = 74;
 const HEARTBEAT_JOINING: u64 = 1;
 const HEARTBEAT_ANSWER: u64 = 2;
 const HEARTBEAT_SLOW_LINK: u64 = 4;
+// Ping flags.
+const PING_ANSWER: u64 = 1;
+const PING_RELAY: u64 = 2;
 // Rumor flags. Bits 1 to 4 hold `Rumor::ack_tenths`.
 const RUMOR_BEHIND: u64 = 1;
 const RUMOR_BEHIND_RECEIVER: u64 = 32;
@@ -64,13 +67,15 @@ pub struct Probe {
     pub peer: PeerAddr,
 }
 
-/// Measures a round trip for the application. The receiver returns it immediately.
+/// Measures a round trip. The receiver returns it immediately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ping {
     /// Chosen by the sender, and repeated in the answer.
     pub id: u32,
     /// Whether it answers a ping.
     pub is_answer: bool,
+    /// Whether the sender asks the receiver to relay changes to it, because its neighbors are slow.
+    pub wants_relay: bool,
 }
 
 /// The last heartbeat that an observer has received.
@@ -387,7 +392,10 @@ impl<'a> Message<'a> {
                 out.put_bin(bytes);
             }
             Message::Retry(Retry { id }) => out.put_uint(id.into()),
-            Message::Ping(Ping { id, is_answer }) => out.put_uints(&[id.into(), is_answer.into()]),
+            Message::Ping(Ping { id, is_answer, wants_relay }) => {
+                let flags = flag(PING_ANSWER, is_answer) | flag(PING_RELAY, wants_relay);
+                out.put_uints(&[id.into(), flags]);
+            }
             Message::Pull(Pull { id, limit, query }) => {
                 out.put_uint(id.into());
                 limit.put(out);
@@ -537,7 +545,9 @@ impl Heartbeat {
 
 impl Ping {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Ping { id: reader.uint()?, is_answer: read_flag(reader)? })
+        let id = reader.uint()?;
+        let flags: u64 = reader.uint()?;
+        Ok(Ping { id, is_answer: flags & PING_ANSWER != 0, wants_relay: flags & PING_RELAY != 0 })
     }
 }
 

@@ -24,7 +24,7 @@ const LEASE: &str = "lease";
 pub(super) const LEASE_TTL: Duration = secs(30);
 pub(super) const RENEW_EVERY: Duration = secs(10);
 /// How long a message may take between two members on the LAN, unless the links are overloaded.
-const LAN_DELAY: Duration = ms(500);
+const LAN_DELAY: Duration = ms(200);
 /// The trial gives up on a join after this time, plus what the links need.
 const JOIN_TIMEOUT: Duration = secs(60);
 

@@ -256,16 +256,23 @@ fn rare_change_leaves_at_once_while_routine_ones_stay_batched() {
 #[test]
 #[ignore = "slow"]
 fn members_on_one_switch_do_not_wait_for_slow_ones() {
-    let sim = Sim::new(1);
-    let members = mixed_cluster(&sim, 3, 20);
-    let topic = news(&members[0]);
-    publish_for(&sim, &topic, 20, secs(10));
-    let subscriptions = [1, 2].map(|number| news(&members[number]).subscribe());
-    for _ in 0..200 {
-        topic.publish("x").unwrap();
-        sim.run_for(STEP);
-        assert_eq!(subscriptions.each_ref().map(deliveries), [(1, 0); 2]);
-        sim.run_for(ms(40));
+    // In the larger site, some members have only slow neighbors, and no direct link leads to them.
+    for lan in [3, 20] {
+        let sim = Sim::new(1);
+        let members = mixed_cluster(&sim, lan, 20);
+        let site = &members[..lan.into()];
+        publish_for(&sim, &news(&site[0]), 20, secs(10));
+        sim.run_for(secs(1));
+        let subscriptions: Vec<_> = site.iter().map(|it| news(it).subscribe()).collect();
+        for publisher in site.iter().cycle().take(100) {
+            news(publisher).publish("x").unwrap();
+            sim.run_for(STEP * 2);
+            assert!(subscriptions.iter().all(|it| deliveries(it) == (1, 0)), "{lan} on the LAN");
+            sim.run_for(ms(30));
+        }
+        import(&members[0], 1_000, 200);
+        let has_all = |member: &Member| member.node.stats().shared_keys == 1_000;
+        assert!(sim.run_until(secs(2), || site.iter().all(has_all)), "{lan} on the LAN");
     }
 }
 
@@ -310,6 +317,24 @@ fn newcomers_that_join_together_over_slow_links_wait_for_the_whole_table() {
         is_ready
     };
     assert!(sim.run_until(secs(400), || newcomers.iter().filter(|it| is_ready(it)).count() == 15));
+}
+
+/// Each of them hears from many newcomers long before it hears from the member.
+#[test]
+fn seeds_that_start_together_do_not_overlook_a_distant_member() {
+    each_seed(|sim| {
+        let member = Member::join(sim, builder(0));
+        member.shared.set("mode", "fast").unwrap();
+        put_behind_modem(sim, 0, ms(1_400));
+        let start = |number| Member::start(sim, builder(number).seed(addr(1)).seed(addr(number)));
+        let seeds: Vec<Member> = (1..12).map(start).collect();
+        let is_ready = |seed: &&Member| {
+            let is_ready = seed.node.health().is_ready();
+            assert!(!is_ready || seed.get("mode").is_some(), "{}", seed.node.addr());
+            is_ready
+        };
+        assert!(sim.run_until(secs(25), || seeds.iter().filter(is_ready).count() == 11));
+    });
 }
 
 #[test]
@@ -364,6 +389,22 @@ fn newcomer_moves_on_from_a_slow_seed() {
         newcomer.node.wait_joined(secs(8)).unwrap();
         assert_eq!(newcomer.node.stats().shared_keys, 1_000);
     });
+}
+
+/// The seed is still joining too when the others first ask it for the table.
+#[test]
+fn newcomers_do_not_line_up_at_a_slow_seed_after_a_cold_start() {
+    let sim = Sim::new(1);
+    let with_disk = || builder(0).data_dir("/var/lib/shop");
+    let seed = Member::join(&sim, with_disk());
+    import(&seed, 500, 500);
+    seed.node.leave(TIMEOUT).unwrap();
+    put_behind_modem(&sim, 0, ms(50));
+    let mut members = vec![Member::start(&sim, with_disk())];
+    members.extend((1..16).map(|number| Member::start(&sim, builder(number))));
+    let is_ready = |member: &Member| member.node.health().is_ready();
+    assert!(sim.run_until(secs(25), || members.iter().all(is_ready)));
+    assert!(members.iter().all(|member| member.node.stats().shared_keys == 500));
 }
 
 #[test]

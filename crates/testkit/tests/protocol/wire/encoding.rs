@@ -97,7 +97,7 @@ proptest! {
             }),
             Message::Departures(DeparturesMessage { departures: &two }),
             Message::Retry(Retry { id }),
-            Message::Ping(Ping { id, is_answer: counter & 1 == 1 }),
+            Message::Ping(Ping { id, is_answer: counter & 1 == 1, wants_relay: counter & 2 == 2 }),
             Message::Pull(Pull { id, limit, query: &one }),
             Message::Handover(Handover { since: millis, changes: counter, table_sum: hash }),
             Message::Receipt(Receipt { since: millis, changes: counter, is_leaving: is_behind }),

@@ -174,7 +174,7 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
         }),
     );
     add("retry", Message::Retry(Retry { id: 9 }));
-    add("ping", Message::Ping(Ping { id: 5, is_answer: true }));
+    add("ping", Message::Ping(Ping { id: 5, is_answer: true, wants_relay: false }));
     let mut departures = Vec::new();
     let departure = Departure {
         peer: header().sender,
