@@ -460,6 +460,22 @@ impl Map {
         }
     }
 
+    /// Confirms the stale transient entries that a transfer up to version `to` has omitted. That
+    /// transfer says nothing about them, and they would come back if they were dropped.
+    pub(crate) fn keep_omitted(&mut self, to: u64) {
+        let Some(after) = self.omitted().missing_after else { return };
+        let is_omitted = |key: &Key, entry: &Entry| {
+            let is_in_range = after < entry.version && entry.version <= to;
+            entry.stale && is_in_range && is_transient(key) && self.awaits(key).is_none()
+        };
+        for key in self.keys_where(is_omitted) {
+            let is_free = self.get(&key).is_some_and(|entry| self.at(entry.version).is_none());
+            if is_free && let Some(entry) = self.take(&key) {
+                self.put(&key, Entry { stale: false, ..entry });
+            }
+        }
+    }
+
     /// Drops the tombstones that a transfer hasn't confirmed yet. This is invisible to readers.
     pub(crate) fn drop_stale_tombstones(&mut self) {
         if self.stale == 0 {

@@ -369,6 +369,7 @@ impl Replica {
         let has_all_entries =
             self.progress.max_version >= self.map.owner_version && !self.progress.in_transfer();
         if has_all_entries && self.map.has_unconfirmed() {
+            self.map.keep_omitted(self.progress.max_version);
             self.drop_stale(None, changed);
         }
     }
