@@ -330,7 +330,7 @@ impl Core {
         match self.admission.admit(cx, from, opened, size, is_welcome) {
             Ok(Admitted::Message(sender)) => self.handle_admitted(&sender, opened),
             Ok(Admitted::FirstContact) => {
-                self.joiner.contacted(cx.now);
+                self.joiner.contacted(cx, opened.header.sender);
                 Ok(())
             }
             Ok(Admitted::Echo(id)) => {

@@ -11,8 +11,8 @@
 //! 2. **It has joined a peer that is ready**, through its seeds or a requested join. It knows the
 //!    same members as that peer, and has all of their maps and the shared keys (see `progress`).
 //! 3. **It starts a cluster with a peer that isn't ready either.** It has waited for its seeds, has
-//!    the same state as above, and every live peer has said that it isn't ready (or has had ten
-//!    times as long to answer). Besides, one of these is true:
+//!    the same state as above, and every live peer, and any other node that has been in touch, has
+//!    said that it isn't ready (or has had ten times as long to do so). One of these is also true:
 //!    - It is a seed, unless its table is *missing*: its data directory has none, and it lists other
 //!      seeds, which may have the cluster's table.
 //!    - It is a seed whose table is missing, and it now has the peer's table. If that is empty, the
@@ -110,6 +110,9 @@ pub(super) struct Joiner {
     has_met_ready_peer: bool,
     /// The peers whose last heartbeat said that they are joining. Empty once this node is ready.
     newcomers: BTreeSet<PeerAddr>,
+    /// The nodes that have answered or contacted this one without being members yet, and when they
+    /// first did. Empty once this node is ready.
+    strangers: Vec<(PeerAddr, Instant)>,
     /// When there was last a sign of a running cluster, although none of its members got through.
     sign_of_a_cluster: Option<Instant>,
     contacts: Contacts,
@@ -142,6 +145,7 @@ impl Joiner {
             offline_at: Some(cx.now + OFFLINE_TIMEOUT),
             has_met_ready_peer: false,
             newcomers: BTreeSet::new(),
+            strangers: Vec::new(),
             sign_of_a_cluster: None,
             contacts,
             silent: Vec::new(),
@@ -264,9 +268,9 @@ impl Joiner {
         if !is_replay {
             self.note_answer(to, answer);
         }
-        if let Answer::Member(_) = answer {
+        if let Answer::Member(peer) = answer {
             // On a long link, getting to know that member takes longer than a seed usually waits.
-            self.contacted(cx.now);
+            self.contacted(cx, *peer);
         }
         true
     }
@@ -338,8 +342,8 @@ impl Joiner {
         }
     }
 
-    /// Notes whether a peer has joined, and returns whether all live peers are known to be joining,
-    /// apart from any that this node has waited for in vain.
+    /// Notes whether a peer has joined, and returns whether all the nodes that this one has heard
+    /// of are known to be joining, apart from any that it has waited for in vain.
     ///
     /// Silence proves nothing, because the one member that is ready may be far away, or lost in a
     /// crowd. So while this node might start a cluster, each newcomer's heartbeat prompts a probe
@@ -355,13 +359,17 @@ impl Joiner {
         self.newcomers.insert(peer);
         let alive = cx.members.alive();
         let (before, after) = alive.split_at(cx.rng.usize(..=alive.len()));
-        let is_new = |member: &Member| cx.now - member.since() < self.initial.long_patience();
+        let is_recent = |since: Instant| cx.now - since < self.initial.long_patience();
         let is_awaited = |peer: &&PeerAddr| {
-            !self.newcomers.contains(peer) && cx.members.get(**peer).is_some_and(is_new)
+            !self.newcomers.contains(peer)
+                && cx.members.get(**peer).is_some_and(|member| is_recent(member.since()))
         };
-        let Some(&unheard) = after.iter().chain(before).find(is_awaited) else { return true };
-        cx.send_probe(unheard);
-        false
+        if let Some(&unheard) = after.iter().chain(before).find(is_awaited) {
+            cx.send_probe(unheard);
+            return false;
+        }
+        // Becoming a member takes a second round trip.
+        !self.strangers.iter().any(|(peer, at)| cx.members.get(*peer).is_none() && is_recent(*at))
     }
 
     /// Whether this node may start a cluster with a peer that is joining too.
@@ -427,8 +435,16 @@ impl Joiner {
 
     /// Notes that a member has answered, or is trying to reach this node. On a bad network, a join
     /// takes many attempts.
-    pub(super) fn contacted(&mut self, now: Instant) {
-        self.sign_of_a_cluster = Some(now);
+    pub(super) fn contacted(&mut self, cx: &Context, peer: PeerAddr) {
+        if cx.has_joined {
+            return;
+        }
+        self.sign_of_a_cluster = Some(cx.now);
+        self.strangers.retain(|(stranger, _)| cx.members.get(*stranger).is_none());
+        let is_new = self.strangers.iter().all(|(stranger, _)| *stranger != peer);
+        if is_new && self.strangers.len() < cx.config.limits.peers {
+            self.strangers.push((peer, cx.now));
+        }
     }
 
     /// Notes a refused datagram, which may still be evidence of a running cluster: a seed with
@@ -495,6 +511,7 @@ impl Joiner {
         if self.initial.is_done() {
             become_ready(cx);
             self.newcomers = BTreeSet::new();
+            self.strangers = Vec::new();
             if !self.has_met_ready_peer {
                 cx.notify(Notice::StartedCluster);
             }
