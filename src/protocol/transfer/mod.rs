@@ -22,7 +22,7 @@ use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::{Awaited, Members, Progress};
+use crate::protocol::state::{Awaited, Member, Members, Progress};
 use crate::protocol::wire::{
     AnswerLimit, DIGEST_BYTES, DeltaMessage, End, Piece, UPDATE_DATAGRAMS,
 };
@@ -112,7 +112,8 @@ impl Transfers {
         for owner in cx.members.awaiting().collect::<Vec<_>>() {
             maps::change_copy(cx, owner, |copy, _| copy.give_up_on_expired(now));
             let is_alive = cx.members.is_alive(owner);
-            let source = if is_alive { Some(cx.path_to(owner)) } else { servers::random(cx) };
+            let source =
+                if is_alive { Some(cx.path_to(owner)) } else { servers::random(cx, owner) };
             let (Some(source), Some(member)) = (source, cx.members.get(owner)) else { continue };
             let lacks_values = if is_alive {
                 !self.values.contains_key(&owner)
@@ -127,6 +128,8 @@ impl Transfers {
                 self.fetch_entries(cx, owner, member.progress(), source, is_recent);
             }
         }
+        let lacks_values = |member: &Member| !member.map().has_all_values();
+        self.values.retain(|owner, _| cx.members.get(*owner).is_some_and(lacks_values));
     }
 
     /// Whether data has been missing for longer than a transfer should take.
@@ -373,6 +376,10 @@ impl Transfers {
         if let Some(Name { owner, .. }) = transfer.name()
             && let Some(MissingValues { source, .. }) = self.values.get(owner)
         {
+            if requests.has_waited_in_vain() && cx.members.is_alive(*owner) {
+                // The members that have promised the value may be waiting for each other.
+                return Some(cx.path_to(*owner));
+            }
             // A member that is busy, or waiting itself, is no better than the source.
             let is_elsewhere = source.to != transfer.server.to;
             if requests.is_promised() || (requests.is_queued() && is_elsewhere) {
@@ -414,8 +421,8 @@ impl Transfers {
             return;
         }
         let mut free = self.free(&cx.config.limits, transfer.share());
-        if transfer.is_value() && transfer.requests.is_postponed() {
-            // One member with a small send budget must not hold up everyone else's values.
+        if transfer.is_value() && (transfer.requests.is_postponed() || !self.turns.is_empty()) {
+            // Neither a huge value nor a small send budget may hold up everyone else's values.
             free = free.saturating_sub(ROOM_TO_BEGIN);
         }
         let most = room.min(free);

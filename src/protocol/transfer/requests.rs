@@ -18,6 +18,8 @@ use crate::protocol::wire::{
 /// A transfer gives up after this many consecutive requests without progress. It also accepts late
 /// answers to this many earlier requests.
 const MAX_ATTEMPTS: u32 = 10;
+/// A transfer stops relying on a server's promises after this many in a row.
+const MAX_PROMISES: u32 = 3;
 /// A transfer tries larger datagrams once it has received this many.
 const LONG_TRANSFER: usize = 64;
 /// Random loss rarely takes half of this many datagrams.
@@ -425,7 +427,8 @@ impl Requests {
         let has_lost_large = if answer.count == 0 {
             self.attempts > 1 && !answer.is_promised && !answer.is_refused
         } else {
-            !answer.is_whole() && !answer.has_large
+            // The server may have had no use for large ones, so a little loss proves nothing.
+            answer.count * 2 <= answer.sent && !answer.has_large
         };
         match self.mtu {
             Mtu::Unknown if self.received >= LONG_TRANSFER => Mtu::Large,
@@ -464,6 +467,11 @@ impl Requests {
     /// Whether the server has only promised to answer the last request.
     pub(super) fn is_promised(&self) -> bool {
         self.answer.is_promised && self.answer.is_refused && self.answer.count == 0
+    }
+
+    /// Whether the last few requests have brought nothing but promises.
+    pub(super) fn has_waited_in_vain(&self) -> bool {
+        self.is_promised() && self.promises >= MAX_PROMISES
     }
 
     /// Whether the server has put off its answer to the last request.

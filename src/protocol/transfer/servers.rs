@@ -35,13 +35,13 @@ pub(super) fn other(
         return Some(cx.path_to(owner));
     }
     if requests.is_queued() {
-        return if may_move { random(cx) } else { None };
+        return if may_move { random(cx, server.peer()) } else { None };
     }
     // After unanswered requests, alternate between the owner, which has everything, and random
     // members, so that the owner isn't swamped.
     requests.failures()?;
     let is_owners_turn = is_there(&cx.members, owner) && server.peer() != owner;
-    if is_owners_turn { Some(cx.path_to(owner)) } else { random(cx) }
+    if is_owners_turn { Some(cx.path_to(owner)) } else { random(cx, server.peer()) }
 }
 
 /// Whether an owner may answer. One that is leaving stays until its peers have its map.
@@ -49,8 +49,11 @@ fn is_there(members: &Members, owner: PeerAddr) -> bool {
     matches!(members.state(owner), Some(MemberState::Alive | MemberState::Left))
 }
 
-pub(super) fn random(cx: &mut Context) -> Option<Path> {
-    let peer = cx.sample(1).pop()?;
+/// A random live peer, other than `avoided` if there is a choice.
+pub(super) fn random(cx: &mut Context, avoided: PeerAddr) -> Option<Path> {
+    let mut peers = cx.sample(2);
+    cx.rng.shuffle(&mut peers);
+    let peer = peers.into_iter().min_by_key(|peer| *peer == avoided)?;
     Some(cx.path_to(peer))
 }
 

@@ -123,6 +123,8 @@ fn large_messages_keep_arriving_when_they_do_not_all_fit() {
         deliveries(&messages).0
     });
     assert!(got.iter().all(|count| *count >= 12), "{got:?} per minute, where 32 would fit");
+    sim.run_for(secs(70));
+    assert_eq!(members[2].node.stats().backlog, 0);
 }
 
 #[test]
@@ -319,13 +321,15 @@ fn newcomers_that_join_together_over_slow_links_wait_for_the_whole_table() {
     assert!(sim.run_until(secs(400), || newcomers.iter().filter(|it| is_ready(it)).count() == 15));
 }
 
-/// Each of them hears from many newcomers long before it hears from the member.
+/// Each of them hears from many newcomers long before it hears from the member. On the longer link,
+/// the member has only just answered when their wait ends.
 #[test]
 fn seeds_that_start_together_do_not_overlook_a_distant_member() {
-    each_seed(|sim| {
+    for round_trip in [ms(1_400), ms(2_000)] {
+        let sim = &Sim::new(1);
         let member = Member::join(sim, builder(0));
         member.shared.set("mode", "fast").unwrap();
-        put_behind_modem(sim, 0, ms(1_400));
+        put_behind_modem(sim, 0, round_trip);
         let start = |number| Member::start(sim, builder(number).seed(addr(1)).seed(addr(number)));
         let seeds: Vec<Member> = (1..12).map(start).collect();
         let is_ready = |seed: &&Member| {
@@ -334,7 +338,7 @@ fn seeds_that_start_together_do_not_overlook_a_distant_member() {
             is_ready
         };
         assert!(sim.run_until(secs(25), || seeds.iter().filter(is_ready).count() == 11));
-    });
+    }
 }
 
 #[test]

@@ -136,6 +136,38 @@ fn values_of_a_slow_member_do_not_block_those_of_others() {
     assert!(net.run_until(secs(2), |net| net.get(nodes[2], nodes[1], "k").is_some()).is_some());
 }
 
+/// The large value alone could use every datagram that may be in flight.
+#[test]
+fn values_take_turns_within_a_small_limit() {
+    let mut net = Net::new(12);
+    let mut config = config();
+    config.limits.transfer_datagrams = 8;
+    let nodes = net.cluster(3, config);
+    *net.faults() = far(Faults::NONE);
+    net.run_for(secs(5));
+    net.set(nodes[0], "large", &"x".repeat(60_000));
+    net.run_for(ms(200));
+    net.set(nodes[1], "small", &"x".repeat(3_000));
+    assert!(net.run_until(ms(500), |net| net.get(nodes[2], nodes[1], "small").is_some()).is_some());
+    assert_eq!(net.get(nodes[2], nodes[0], "large"), None);
+}
+
+#[test]
+fn message_outlasts_a_transfer_of_the_whole_map_that_omits_it() {
+    let key = Key::from("grapevine/message/0");
+    let content = Content::Value(Value::encode("hello").unwrap());
+    let message =
+        DeltaEntry { key: key.clone(), version: 2, content, ttl: Some(secs(60)), continues: false };
+    let first = Delta { generation: 1, from: 1, to: 2, owner_version: 2, ..Delta::default() };
+    let whole =
+        Delta { from: 0, to: 9, gc_version: 5, owner_version: 9, omits_transient: true, ..first };
+    let mut copy = Replica::empty(1);
+    for (delta, entry) in [(first, Some(message)), (whole, None)] {
+        copy.apply(Instant::ZERO, &delta, entry.into_iter(), &Limits::default(), |_| (), |_| ());
+        assert!(copy.map().get(&key).is_some() && copy.sum().is_some(), "{delta:?}");
+    }
+}
+
 /// The member asks for the value before the others have it, and gives up for a while.
 #[test]
 fn large_value_of_an_owner_out_of_reach_comes_from_others() {
