@@ -378,6 +378,8 @@ impl Replica {
         let version = self.progress.max_version;
         self.map.drop_stale(only_kept, |key, entry| {
             if entry.has_value() {
+                // A later message in the same slot may have been omitted, and is yet to come.
+                let version = if is_transient(key) { entry.version } else { version };
                 changed(Change::Delete { key: key.clone(), version });
             }
         });

@@ -273,6 +273,8 @@ impl EntriesTransfer {
         let is_early =
             part.delta.generation == held.generation && part.delta.from > held.max_version;
         if applied == Applied::Gap || is_early {
+            // `apply` counts only the gaps in lasting entries.
+            cx.stats.gaps += u64::from(applied != Applied::Gap);
             return self.keep(&cx.config, part, arrived);
         }
         self.apply_buffered(cx, source, owner);

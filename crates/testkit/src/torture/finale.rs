@@ -150,6 +150,16 @@ impl Run<'_> {
 
     /// Lets the cluster idle until the detectors have forgotten the faults, and measures the
     /// traffic after that.
+    /// How many peers all running nodes together list as failed.
+    fn count_failed(&self) -> usize {
+        let count = |id: usize| {
+            with_core(&self.processes[id].node, |core, _| {
+                core.peers().filter(|(_, state)| *state == MemberState::Failed).count()
+            })
+        };
+        self.running().into_iter().map(count).sum()
+    }
+
     fn check_idle_cluster(&mut self) -> Result<(), Violation> {
         let interval = self.torture.deployment.config.interval;
         if self.torture.plan.has(FaultKind::Replay) {
@@ -160,7 +170,14 @@ impl Run<'_> {
             // The members tell each other about publishers that are gone for this long.
             wait = wait.max(RETENTION + self.intervals(70));
         }
-        self.idle_until(self.now() + wait)?;
+        loop {
+            let failed = self.count_failed();
+            self.idle_until(self.now() + wait)?;
+            // Giving up on a failed publisher is news, so the wait starts over.
+            if self.count_failed() >= failed {
+                break;
+            }
+        }
         let size = self.members.len() as f64;
         let heartbeats = size * (size - 1.0).min(3.0);
         let more = self.idle_datagrams_per_interval()? - heartbeats;
