@@ -286,8 +286,9 @@ impl Pull {
         }
         let query = self.next_query(&cx.table, cx.room());
         let most = cx.config.limits.transfer_datagrams / MAX_PULLS;
-        // There are only a few pulls, so they needn't wait for room like transfers.
-        let room = Requests::room(cx, self.server.peer()).max(MIN_WINDOW / SAFE_DATAGRAM);
+        // There are only a few pulls, so they get their share without waiting for room.
+        let share = MIN_WINDOW.max(cx.estimate(self.server.peer()).incoming.size() / MAX_PULLS);
+        let room = Requests::room(cx, self.server.peer()).max(share / SAFE_DATAGRAM);
         let (id, limit) = self.requests.begin(cx, self.server.peer(), room.min(most));
         let is_exempt = is_urgent || !self.server.is_validated;
         let limit = AnswerLimit { is_exempt, ..limit };

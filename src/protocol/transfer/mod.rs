@@ -387,8 +387,9 @@ impl Transfers {
             }
         }
         let Some(announcer) = transfer.announcer else {
-            // Only the current server has the snapshot.
-            let may_move = !transfer.is_outpaced();
+            // Only the server that has begun to send a snapshot has the rest of it.
+            let may_move =
+                !transfer.is_outpaced() || !requests.is_served_by(transfer.server.peer());
             return servers::other(cx, &transfer.server, transfer.owner()?, requests, may_move);
         };
         let should_ask_announcer = requests.failures().is_some() || requests.has_no_more();

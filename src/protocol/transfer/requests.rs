@@ -123,6 +123,8 @@ pub(crate) struct Requests {
     /// The requests whose answers are still accepted, latest first.
     accepted: VecDeque<Request>,
     answer: Answer,
+    /// The last server that has sent any data.
+    last_source: Option<PeerAddr>,
     deadline: Instant,
 }
 
@@ -221,6 +223,11 @@ impl Requests {
         self.accepted.iter().any(|request| request.server == server)
     }
 
+    /// Whether the last data has come from this server.
+    pub(super) fn is_served_by(&self, server: PeerAddr) -> bool {
+        self.last_source == Some(server)
+    }
+
     /// Stops accepting answers from the server that got this request.
     pub(super) fn cancel_server_of(&mut self, id: u32) {
         let server = self.accepted.iter().find(|request| request.id == id).map(|it| it.server);
@@ -287,6 +294,7 @@ impl Requests {
         let is_last_request = self.is_last_request(fragment.id);
         let is_postponed = self.is_postponed();
         let Some(pending) = &mut self.pending else { return };
+        self.last_source = Some(pending.server);
         let estimate = cx.estimate_mut(pending.server);
         estimate.delivered = estimate.delivered.wrapping_add(1);
         if !is_last_request {

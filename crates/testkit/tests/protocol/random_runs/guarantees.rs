@@ -47,11 +47,12 @@ fn members_do_not_promise_each_other_a_value() {
 }
 
 /// In these runs, a long transfer loses a few small datagrams, three members promise each other a
-/// value, and a busy publisher keeps turning the same member away.
+/// value, a busy publisher keeps turning the same member away (twice), and messages leave no room
+/// for a pull.
 #[test]
 #[ignore = "slow"]
 fn transfers_do_not_get_stuck_on_slow_links() {
-    for (seed, nodes) in [(20_168, 4), (20_079, 5), (20_912, 3)] {
+    for (seed, nodes) in [(20_168, 4), (20_079, 5), (20_912, 3), (30_182, 3), (30_136, 2)] {
         let mut torture = Torture::new(Plan::random(seed, nodes, Duration::from_secs(300)));
         torture.add_links();
         run(seed..seed + 1, |_| torture.clone());
