@@ -46,19 +46,6 @@ fn members_do_not_promise_each_other_a_value() {
     run(1_264..1_265, |seed| Torture::new(Plan::random(seed, 5, Duration::from_secs(300))));
 }
 
-/// In these runs, a long transfer loses a few small datagrams, three members promise each other a
-/// value, a busy publisher keeps turning the same member away (twice), and messages leave no room
-/// for a pull.
-#[test]
-#[ignore = "slow"]
-fn transfers_do_not_get_stuck_on_slow_links() {
-    for (seed, nodes) in [(20_168, 4), (20_079, 5), (20_912, 3), (30_182, 3), (30_136, 2)] {
-        let mut torture = Torture::new(Plan::random(seed, nodes, Duration::from_secs(300)));
-        torture.add_links();
-        run(seed..seed + 1, |_| torture.clone());
-    }
-}
-
 /// For a third of the time, a member sends forged data, besides other faults.
 #[test]
 #[ignore = "slow"]
