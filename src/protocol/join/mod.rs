@@ -290,11 +290,12 @@ impl Joiner {
         name: &str,
         result: Result<&[SocketAddr], &str>,
     ) {
+        let is_searching = self.initial.is_searching();
         self.initial.resolved(cx, &mut self.contacts, name, result);
         for request in &mut self.requests {
             request.join.resolved(cx, &mut self.contacts, name, result);
         }
-        if cx.has_joined
+        if !is_searching
             && result.is_ok()
             && let Some(index) = self.initial.seeds.iter().position(|seed| seed.name() == name)
         {
@@ -567,7 +568,8 @@ impl Joiner {
 
     pub(super) fn look_for_members(&mut self, cx: &mut Context) {
         self.look_for_failed_peers(cx);
-        if cx.has_joined {
+        // Fetching the state can take minutes, and a seed's observers may all be doing that.
+        if !self.initial.is_searching() {
             self.look_for_seeds(cx);
         }
     }
