@@ -50,6 +50,8 @@ struct Kept {
     /// Its age refers to the time of the last change.
     departure: Departure,
     changed: Instant,
+    /// When it last changed, or a peer passed it on.
+    mentioned: Instant,
     revision: u64,
 }
 
@@ -112,8 +114,9 @@ impl Departures {
 
     /// Takes in what a peer says about a departure. Returns a correction if this node knows more.
     pub(super) fn hear(&mut self, now: Instant, theirs: Departure) -> Option<Departure> {
-        let is_known = self.position(theirs.peer, theirs.generation).is_some();
-        if !is_known && !self.is_news(&theirs) {
+        if let Some(index) = self.position(theirs.peer, theirs.generation) {
+            self.kept[index].mentioned = now;
+        } else if !self.is_news(&theirs) {
             return None;
         }
         let merged = self.merge(now, theirs);
@@ -123,9 +126,7 @@ impl Departures {
     /// Drops old departures, and returns the ones to pass on in this interval.
     pub(super) fn handle_interval(&mut self, now: Instant, wall_clock: u64) -> Vec<Departure> {
         // Departures are kept for longer than they spread, so that they don't come back as news.
-        while self.kept.front().is_some_and(|kept| now - kept.changed > self.spread_for * 2) {
-            self.kept.pop_front();
-        }
+        self.kept.retain(|kept| now - kept.mentioned <= self.spread_for * 2);
         if self.kept.is_empty() {
             self.kept.shrink_to_fit();
         }
@@ -191,7 +192,12 @@ impl Departures {
             self.last_of_publisher = Some(now);
         }
         self.revision += 1;
-        self.kept.push_back(Kept { departure, changed: now, revision: self.revision });
+        self.kept.push_back(Kept {
+            departure,
+            changed: now,
+            mentioned: now,
+            revision: self.revision,
+        });
         departure
     }
 
