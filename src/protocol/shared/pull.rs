@@ -385,7 +385,7 @@ impl Pull {
     /// Returns whether that changes anything.
     fn switch_to_whole_buckets(&mut self, page: &Page<'_>) -> bool {
         let Some(listing) = &mut self.listing else { return false };
-        if self.wanted.len() < MANY_KEYS {
+        if self.wanted.len() < MANY_KEYS || self.findings.has_refused {
             return false;
         }
         let mut majorities = [0; BUCKETS];
@@ -393,12 +393,11 @@ impl Pull {
             let is_missing = self.wanted.get(item.key).is_some();
             majorities[bucket_of(item.key)] += if is_missing { 1 } else { -1 };
         }
-        let mut has_switched = false;
-        for (is_whole, majority) in listing.whole_buckets.iter_mut().zip(majorities) {
-            if majority > 0 && !*is_whole {
-                *is_whole = true;
-                has_switched = true;
-            }
+        let wanted = majorities.map(|majority| majority > 0);
+        let has_switched = wanted.iter().zip(listing.whole_buckets).any(|(new, old)| *new && !old);
+        if has_switched {
+            // The buckets that were whole so far have just arrived, and needn't come again.
+            listing.whole_buckets = wanted;
         }
         has_switched
     }
