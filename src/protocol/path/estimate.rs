@@ -103,10 +103,10 @@ impl Estimate {
         self.round_trip.sample(now, sample);
         queue.sample(now, sample);
         let is_congested = queue.current() > queue.base + target_queue(queue.base);
+        let delays = Delays { base: queue.base, queued: sample - queue.base, is_congested };
         // A short queue overflows before it gets long. Unlike random loss, that does come with some
         // delay (TCP Veno: Fu, Liew 2003).
-        let may_overflow = self.loss > MUCH_LOSS && queue.current() > queue.base + MIN_LATENESS;
-        let delays = Delays { base: queue.base, queued: sample - queue.base, is_congested };
+        let may_overflow = self.is_lossy() && self.has_queue();
         if is_congested || may_overflow {
             self.congested_until = now + self.congestion_cycle();
         }
@@ -151,6 +151,11 @@ impl Estimate {
     /// The round trip of the last few samples, if there were any.
     pub(crate) fn current(&self) -> Option<Duration> {
         self.queue.as_ref().map(QueueDelay::current)
+    }
+
+    /// Whether the last few samples have found a queue, however short.
+    pub(crate) fn has_queue(&self) -> bool {
+        self.current() > Some(self.base() + MIN_LATENESS)
     }
 
     /// Whether the path has recently had a long queue.

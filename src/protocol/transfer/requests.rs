@@ -367,6 +367,13 @@ impl Requests {
             }
         } else if self.is_unanswered() && self.deadline <= now {
             estimate.timed_out(now, pending.sent);
+            // Answers of a single datagram can only show an overflow together.
+            let delivered = estimate.delivered.wrapping_sub(pending.delivered);
+            let half = pending.alongside / 2;
+            let is_in_a_crowd = pending.datagrams == 1 && pending.alongside >= LARGE_ANSWER;
+            if is_in_a_crowd && delivered <= half && estimate.has_queue() {
+                estimate.incoming.limit_to(half * SAFE_DATAGRAM);
+            }
         }
         self.attempts < MAX_ATTEMPTS
     }

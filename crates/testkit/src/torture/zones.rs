@@ -10,7 +10,7 @@ use strum::VariantArray;
 
 use crate::checker::Rule;
 use crate::torture::coverage::Operation;
-use crate::torture::plan::{Fault, SITES, pick, site_of};
+use crate::torture::plan::{Fault, FaultKind, SITES, pick, site_of};
 use crate::torture::run::Run;
 
 /// Long enough for a network that counts as healthy.
@@ -108,8 +108,11 @@ impl Run<'_> {
         let result = from.node.ping(to.peer, PING_TIMEOUT + links.loaded_round_trip());
         let is_right = match result {
             Ok(round_trip) => {
-                let shortest =
-                    self.shortest_round_trip(from.member, to.member) + links.round_trip();
+                let mut shortest = links.round_trip();
+                // A recorder's copy of the answer doesn't travel between the sites.
+                if !self.torture.plan.has(FaultKind::Recorder) {
+                    shortest += self.shortest_round_trip(from.member, to.member);
+                }
                 let took = self.now() - began;
                 round_trip >= shortest.mul_f64(1.0 - DRIFT)
                     && round_trip.abs_diff(took) <= took.mul_f64(DRIFT)
