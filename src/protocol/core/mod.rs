@@ -193,7 +193,8 @@ impl Core {
         let cx = &mut self.cx;
         self.observers.beat(cx);
         self.round_trip_check.handle_interval(cx);
-        self.joiner.handle_interval(cx, self.observers.silent());
+        let silent = self.observers.silent(&cx.members);
+        self.joiner.handle_interval(cx, silent);
         self.joiner.warn_of_limits(cx, self.repair.is_over_limit());
         listing::settle_names(cx);
         NameConflicts::handle_interval(cx);

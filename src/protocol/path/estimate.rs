@@ -25,6 +25,8 @@ const SHARED_INCOMING: usize = 6 * SAFE_DATAGRAM;
 /// The backoff ends here, or at twice the timeout if that is longer. It is also how long a queue
 /// gets to drain, unless [`PATIENCE`] round trips are longer.
 pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(2);
+/// No timeout is longer, however late some answers were (RFC 6298, section 2.5).
+const MAX_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many round trips a queue gets to drain.
 const PATIENCE: u32 = 4;
 /// The shortest wait for a datagram that has been overtaken.
@@ -189,7 +191,7 @@ impl Estimate {
     pub(crate) fn timeout(&self, delay: Duration, failures: u32) -> Duration {
         let timeout = self.round_trip.timeout() + delay;
         let doublings = self.timeouts.max(failures).saturating_sub(self.random_timeouts()).min(8);
-        (timeout * (1 << doublings)).min(MAX_BACKOFF.max(timeout * 2))
+        (timeout * (1 << doublings)).min(MAX_BACKOFF.max(timeout * 2)).min(MAX_TIMEOUT)
     }
 
     pub(crate) fn timeouts(&self) -> u32 {

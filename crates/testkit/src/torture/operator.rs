@@ -606,7 +606,12 @@ impl Run<'_> {
         self.note(format_args!("joins process {id} to {target}"));
         self.count(Operation::JoinSeeds);
         let began = self.now();
-        let facts = self.facts_spread_around(target, id);
+        let mut facts = self.facts_spread_around(target, id);
+        let was_member = self.processes[target].lists_as_alive(&self.processes[id]);
+        if was_member && !self.torture.links.is_empty() {
+            // A heartbeat may be on its way that is older than the latest of them.
+            facts.clear();
+        }
         let seed = self.processes[target].peer;
         let timeout = JOIN_TIMEOUT + self.torture.links.time_for(0);
         if self.processes[id].node.join([seed], timeout).is_ok() {
