@@ -157,8 +157,8 @@ impl Search {
         } else if !self.to_ping.is_empty() && self.warnings.allows(cx.now, self.pause, 1) {
             let text = format!(
                 "this node's neighbors are slow or far away, so it sends its changes directly to \
-                 {MAX_LOCAL} members on its own network, but any others may have to wait for routine \
-                 changes to pass through a slow member; give each site's members a `zone`"
+                 {MAX_LOCAL} members on its own network, but any others may have to wait for \
+                 routine changes to pass through a slow member; give each site's members a `zone`"
             );
             cx.out.log(Level::Warn, text);
         }

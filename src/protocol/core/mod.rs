@@ -193,7 +193,11 @@ impl Core {
         let cx = &mut self.cx;
         self.observers.beat(cx);
         self.round_trip_check.handle_interval(cx);
-        let silent = self.observers.silent(&cx.members);
+        let silent = if self.isolation.is_isolated() {
+            cx.members.alive().to_vec()
+        } else {
+            self.observers.silent()
+        };
         self.joiner.handle_interval(cx, silent);
         self.joiner.warn_of_limits(cx, self.repair.is_over_limit());
         listing::settle_names(cx);

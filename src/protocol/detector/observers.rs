@@ -321,11 +321,8 @@ impl Observers {
         }
     }
 
-    /// The peers that have not answered a probe. If none has, nothing speaks for the others either.
-    pub(crate) fn silent(&self, members: &Members) -> Vec<PeerAddr> {
-        if !self.observed.is_empty() && self.observed.iter().all(Observed::is_silent) {
-            return members.alive().to_vec();
-        }
+    /// The peers that have not answered a probe.
+    pub(crate) fn silent(&self) -> Vec<PeerAddr> {
         let silent = self.observed.iter().filter(|observed| observed.is_silent());
         silent.map(|observed| observed.peer).collect()
     }
