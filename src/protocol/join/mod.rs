@@ -67,7 +67,7 @@ const MAX_ECHO_DELAY: Duration = Duration::from_millis(50);
 const SEARCHERS: usize = 4;
 /// The maximum number of lost seeds that one member looks for per interval.
 const MAX_LOST_SEEDS: usize = 8;
-/// How many of a seed's addresses are contacted at a time once the node has joined.
+/// How many of a seed's addresses are contacted at a time once the node knows all members.
 const CONTACTS_PER_SEED: usize = 6;
 /// Caps the average number of failed peers that a member contacts per interval.
 const MAX_FAILED_CONTACTS: f64 = 32.0;

@@ -29,7 +29,7 @@ impl MissingEntries {
 #[derive(Debug)]
 pub(super) struct MissingValues {
     /// The member that announced the latest of them first. It knew of that one before this node
-    /// did, so following the sources never leads in a circle, and their promises can be relied on.
+    /// did, so following the sources rarely leads in a circle, and their promises are worth a wait.
     pub(super) source: Path,
     /// The key that was requested last. Keys take turns too.
     pub(super) last: Key,
