@@ -546,7 +546,9 @@ impl Joiner {
         // A visitor that has said goodbye since then explains the sign.
         let last_to_leave = members.in_state(MemberState::Left).last();
         let last_leave = last_to_leave.and_then(|peer| members.get(*peer)).map(Member::since);
-        if self.sign_of_a_cluster > last_leave {
+        // A request to join is a sign too, until its seeds have had time to answer.
+        let is_asking = self.requests.iter().any(|it| !it.join.has_waited(now, members.me()));
+        if self.sign_of_a_cluster > last_leave || is_asking {
             return self.initial.has_waited_long(now);
         }
         self.initial.has_waited(now, members.me())

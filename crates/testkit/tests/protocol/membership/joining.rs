@@ -81,6 +81,20 @@ fn restarted_node_without_seeds_is_found_although_it_is_nobodys_seed() {
 }
 
 #[test]
+fn node_that_was_just_asked_to_join_does_not_start_a_cluster() {
+    each_seed(|sim| {
+        let first = sim.start(at(0).initial("service", "web")).unwrap();
+        first.wait_joined(MINUTE).unwrap();
+        sim.set_faults(round_trip(ms(600)));
+        let second = sim.start(at(1)).unwrap();
+        sim.run_for(ms(2_800));
+        sim.engine().begin_join(addr(1).into(), &[addr(0).to_string()]).unwrap();
+        second.wait_joined(MINUTE).unwrap();
+        assert_eq!(second.find("service").len(), 1);
+    });
+}
+
+#[test]
 fn new_cluster_is_ready_after_three_intervals_even_if_a_visitor_leaves_early() {
     for visit in [None, Some(ms(10)), Some(ms(100)), Some(secs(2))] {
         each_seed(|sim| {
