@@ -435,7 +435,7 @@ class Member:
             self.pull(to, wire.KEYS, key)
 
     def compare_tables(self, to):
-        self.pull(to, wire.DIFFERENCES, 0, None, *self.table.bucket_sums(BUCKETS))
+        self.pull(to, wire.DIFFERENCES, 0, None, None, *self.table.bucket_sums(BUCKETS))
 
     def pull(self, to, *query):
         self.request(to, wire.Pull(None, *RESPONSE_LIMITS, pack(*query)))
@@ -452,8 +452,8 @@ class Member:
 
     def on_pull(self, header, pull):
         match unpack(pull.query):
-            case [wire.DIFFERENCES, _since, after, *sums]:
-                self.send_page(header.sender, pull, self.table.differences(after, sums))
+            case [wire.DIFFERENCES, _since, after, until, *sums]:
+                self.send_page(header.sender, pull, self.table.differences(after, until, sums))
             case [wire.KEYS, *keys]:
                 entries = self.table.entries
                 items = [entries[key].item() for key in keys if key in entries]

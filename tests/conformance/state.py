@@ -294,16 +294,22 @@ class Table:
     def sum(self):
         return sum(entry.hash for entry in self.entries.values()) % 2**64
 
-    def bucket_sums(self, count):
+    def between(self, after, until):
+        """The entries with keys above `after`, up to and including `until`, in order."""
+        for key, entry in sorted(self.entries.items()):
+            if (after is None or key > after) and (until is None or key <= until):
+                yield entry
+
+    def bucket_sums(self, count, after=None, until=None):
         sums = [0] * count
-        for entry in self.entries.values():
+        for entry in self.between(after, until):
             sums[entry.bucket(count)] += entry.hash
         return [total % 2**32 for total in sums]
 
-    def differences(self, after, their_sums):
+    def differences(self, after, until, their_sums):
         """The items that answer a query of type 0."""
-        our_sums = self.bucket_sums(len(their_sums))
-        for key, entry in sorted(self.entries.items()):
+        our_sums = self.bucket_sums(len(their_sums), after, until)
+        for entry in self.between(after, until):
             bucket = entry.bucket(len(their_sums))
-            if (after is None or key > after) and their_sums[bucket] != our_sums[bucket]:
+            if their_sums[bucket] != our_sums[bucket]:
                 yield entry.announcement() if their_sums[bucket] else entry.item()

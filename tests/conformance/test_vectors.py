@@ -101,7 +101,7 @@ def body(cluster, message):
 
 
 def query_for_differences(buckets):
-    return pack(wire.DIFFERENCES, 0, None, *TABLE.bucket_sums(buckets))
+    return pack(wire.DIFFERENCES, 0, None, None, *TABLE.bucket_sums(buckets))
 
 
 def hashes():

@@ -347,7 +347,9 @@ impl Liar {
     fn lie_about_shared_keys(&mut self, to: SocketAddr, outbox: &mut Outbox) {
         let shared = self.forged_shared_key();
         let sums = vec![0; self.rng.usize(..200)];
-        let query = Query::Differences { since: self.number(), after: None, sums }.encode();
+        let [after, until] =
+            [(); 2].map(|()| self.rng.choice([None, Some("a"), Some("z")]).flatten());
+        let query = Query::Differences { since: self.number(), after, until, sums }.encode();
         let message = match self.rng.u8(..4) {
             0 => Message::Rumor(Rumor { shared: &shared, ..Rumor::default() }),
             1 => Message::Handover(Handover {

@@ -6,7 +6,7 @@ use std::ops::Range;
 use crate::instant::Instant;
 use crate::protocol::context::Context;
 use crate::protocol::serve::kept::{KEPT_FOR, MAX_KEPT};
-use crate::protocol::state::{Content, Entry, Table};
+use crate::protocol::state::{Content, Entry, KeyRange, Table};
 use crate::protocol::wire::{
     AnswerLimit, PAGE_BYTES, Page, Query, Ranges, fold_sums, put_shared, put_shared_id,
 };
@@ -44,8 +44,8 @@ impl Pages {
         let room = answer_bytes.saturating_mul(ANSWERS_PER_PAGE).min(PAGE_BYTES);
         let mut items = Vec::new();
         let is_last = match Query::decode(query).ok()? {
-            Query::Differences { since, after, sums } => {
-                put_differences(&mut items, room, &cx.table, cx.now, since, after, &sums)
+            Query::Differences { since, after, until, sums } => {
+                put_differences(&mut items, room, &cx.table, cx.now, since, (after, until), &sums)
             }
             Query::Keys(keys) => put_records(&mut items, room, &cx.table, cx.now, &keys),
             Query::Rest(id, ranges) => {
@@ -91,13 +91,13 @@ fn put_differences(
     table: &Table,
     now: Instant,
     since: u64,
-    after: Option<&str>,
+    range: KeyRange<'_>,
     their_sums: &[u32],
 ) -> bool {
-    let own_sums = fold_sums(table.bucket_sums(), their_sums.len());
-    for (key, row) in table.rows().iter_from(after.unwrap_or("")) {
+    let own_sums = fold_sums(&table.bucket_sums(range), their_sums.len());
+    for (key, row) in table.range(range) {
         let bucket = usize::from(row.bucket) % their_sums.len();
-        if own_sums[bucket] == their_sums[bucket] || row.change <= since || after == Some(key) {
+        if own_sums[bucket] == their_sums[bucket] || row.change <= since {
             continue;
         }
         if items.len() > room {

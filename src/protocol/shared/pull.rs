@@ -4,13 +4,19 @@
 //! comparison, this node sends the sums of its buckets, the peer lists what it has in those that
 //! differ, and this node asks for the listed records that it lacks. A page arrives like a large
 //! value, so records of any size take the same path.
+//!
+//! A few hundred differences touch every bucket, and the peer would list its whole table. So after
+//! a page with records that this node had already, the sums cover only the next range of keys, as
+//! in range-based set reconciliation (Meyer 2022, arXiv:2212.13567).
 
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::path::{MIN_WINDOW, Path, Sender};
 use crate::protocol::shared::merge;
-use crate::protocol::state::{BUCKETS, SharedRecord, SortedMap, Table, ValueId, bucket_of};
+use crate::protocol::state::{
+    BUCKETS, KeyRange, SharedRecord, SortedMap, Table, ValueId, bucket_of,
+};
 use crate::protocol::transfer::{Assembly, Requests};
 use crate::protocol::wire::{
     self, AnswerLimit, Message, PAGE_BYTES, Page, Piece, Query, SAFE_DATAGRAM, SUM_BYTES,
@@ -81,7 +87,26 @@ struct Listing {
     since: u64,
     /// The buckets that are passed off as empty, so that the peer sends their records unasked.
     whole_buckets: [bool; BUCKETS],
+    /// The range of keys that the current query is about.
     after: Option<Key>,
+    until: Option<Key>,
+}
+
+impl Listing {
+    fn range(&self) -> KeyRange<'_> {
+        (self.after.as_deref(), self.until.as_deref())
+    }
+
+    /// Moves on to the keys above `last`. The next range has `growth` times as many of this table's
+    /// keys as the last page has covered.
+    fn continue_after(&mut self, cx: &Context, last: Key, growth: f64) {
+        let covered = cx.table.range((self.after.as_deref(), Some(&last))).count().max(1);
+        let keys = (covered as f64 * growth) as usize;
+        let end = cx.table.range((Some(&last), None)).nth(keys).map(|(key, _)| key);
+        let leaves_room_for_sums = |end: &&Key| last.len() + end.len() <= cx.room() / 2;
+        self.until = end.filter(leaves_room_for_sums).cloned();
+        self.after = Some(last);
+    }
 }
 
 /// A page that has partly arrived.
@@ -133,8 +158,8 @@ impl Pull {
     /// Prepares to fetch every record that this table lacks, and that the peer has stored after the
     /// change `since`.
     pub(super) fn of_table(server: Path, table: &Table, since: u64, is_recent: bool) -> Pull {
-        let is_empty = |bucket: usize| table.bucket_sums().get(bucket).is_none_or(|sum| *sum == 0);
-        let listing = Listing { since, whole_buckets: std::array::from_fn(is_empty), after: None };
+        let whole_buckets = table.bucket_sums((None, None)).map(|sum| sum == 0);
+        let listing = Listing { since, whole_buckets, after: None, until: None };
         Pull { listing: Some(listing), is_recent, ..Pull::of_records(server) }
     }
 
@@ -316,19 +341,20 @@ impl Pull {
         if let Some(Partial { id, assembly, .. }) = &self.partial {
             return Query::Rest(*id, &assembly.encode_missing(room)).encode();
         }
-        if let Some(Listing { since, whole_buckets, after }) = &self.listing
+        if let Some(listing) = &self.listing
             && self.wanted.is_empty()
         {
-            let after = after.as_deref();
-            let count = room.saturating_sub(after.map_or(0, str::len)) / SUM_BYTES;
-            let mut sums = table.bucket_sums().to_vec();
-            for (sum, is_whole) in sums.iter_mut().zip(whole_buckets) {
-                if *is_whole {
+            let (after, until) = listing.range();
+            let bounds: usize = after.into_iter().chain(until).map(str::len).sum();
+            let count = room.saturating_sub(bounds) / SUM_BYTES;
+            let mut sums = table.bucket_sums((after, until));
+            for (sum, is_whole) in sums.iter_mut().zip(listing.whole_buckets) {
+                if is_whole {
                     *sum = 0;
                 }
             }
             let sums = fold_sums(&sums, count.clamp(1, BUCKETS));
-            return Query::Differences { since: *since, after, sums }.encode();
+            return Query::Differences { since: listing.since, after, until, sums }.encode();
         }
         // A late answer to an earlier request counts too, so a repeated query names no more keys.
         let limit = self.asked_up_to.take();
@@ -370,10 +396,16 @@ impl Pull {
         } else if self.switch_to_whole_buckets(page) {
             // The same keys are listed again.
             self.wanted = SortedMap::new();
-        } else if page.is_last {
-            self.listing = None;
         } else if let Some(listing) = &mut self.listing {
-            listing.after = Some(last_key.into());
+            let last = if page.is_last { listing.until.take() } else { Some(last_key.into()) };
+            let Some(last) = last else {
+                self.listing = None;
+                return;
+            };
+            // A longer range has more differing buckets and more keys in each, so the waste grows
+            // with its square. A window of waste takes as long as the query that would avoid it.
+            let window = cx.estimate(self.server.peer()).incoming.size();
+            listing.continue_after(cx, last, (window as f64 / wasted as f64).sqrt());
             if useless * 2 > items {
                 // The records are arriving some other way.
                 listing.whole_buckets = [false; BUCKETS];

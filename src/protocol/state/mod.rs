@@ -34,8 +34,8 @@ pub use replica::{Applied, Replica};
 pub(crate) use shared_record::SharedFields;
 pub use shared_record::{Keep, SharedRecord, Stamp};
 pub(crate) use sorted::SortedMap;
-pub(crate) use table::bucket_of;
 pub use table::{BUCKETS, Table, TableSnapshot};
+pub(crate) use table::{KeyRange, bucket_of};
 pub use tombstones::{KEPT_DELETIONS, KEPT_EXPIRIES, MAX_RANKED};
 #[cfg(feature = "sim")]
 pub use transient::Omitted;

@@ -17,6 +17,9 @@ pub const BUCKETS: usize = 128;
 /// with each hop, so the members could otherwise pass it around forever.
 const FADING: Duration = Duration::from_secs(5);
 
+/// The keys above the first, up to and including the second. `None` leaves that end open.
+pub(crate) type KeyRange<'a> = (Option<&'a str>, Option<&'a str>);
+
 /// A record in a table.
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
@@ -82,8 +85,27 @@ impl Table {
         &self.rows
     }
 
-    pub(crate) fn bucket_sums(&self) -> &[u64] {
-        &self.sums
+    pub(crate) fn range<'a>(
+        &'a self,
+        (after, until): KeyRange<'a>,
+    ) -> impl Iterator<Item = (&'a Key, &'a Row)> {
+        let rows = self.rows.iter_from(after.unwrap_or(""));
+        rows.skip_while(move |(key, _)| after == Some(key))
+            .take_while(move |(key, _)| until.is_none_or(|until| &***key <= until))
+    }
+
+    /// The sum of the record hashes in each bucket, for the keys in a range.
+    pub(crate) fn bucket_sums(&self, range: KeyRange<'_>) -> [u64; BUCKETS] {
+        let mut sums = [0_u64; BUCKETS];
+        if range == (None, None) {
+            sums[..self.sums.len()].copy_from_slice(&self.sums);
+            return sums;
+        }
+        for (_, row) in self.range(range) {
+            let sum = &mut sums[usize::from(row.bucket)];
+            *sum = sum.wrapping_add(row.record.hash());
+        }
+        sums
     }
 
     /// The number and size of the values.

@@ -119,9 +119,11 @@ pub enum Query<'a> {
     Differences {
         /// Only the records stored after this change are listed.
         since: u64,
-        /// The last key on the previous page.
+        /// The keys to compare are above this one,
         after: Option<&'a str>,
-        /// The result of [`fold_sums`], with 1 to [`BUCKETS`] sums.
+        /// and not above this one.
+        until: Option<&'a str>,
+        /// The result of [`fold_sums`] for those keys, with 1 to [`BUCKETS`] sums.
         sums: Vec<u32>,
     },
     /// A page with the records of these keys.
@@ -135,11 +137,13 @@ impl<'a> Query<'a> {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         match self {
-            Query::Differences { since, after, sums } => {
+            Query::Differences { since, after, until, sums } => {
                 out.put_uints(&[0, *since]);
-                match after {
-                    Some(key) => out.put_str(key),
-                    None => out.put_nil(),
+                for bound in [after, until] {
+                    match bound {
+                        Some(key) => out.put_str(key),
+                        None => out.put_nil(),
+                    }
                 }
                 for sum in sums {
                     out.put_uint(u64::from(*sum));
@@ -165,13 +169,14 @@ impl<'a> Query<'a> {
             0 => {
                 let since = reader.uint()?;
                 let after = if reader.nil() { None } else { Some(reader.str()?) };
+                let until = if reader.nil() { None } else { Some(reader.str()?) };
                 let mut sums = vec![reader.uint()?];
                 while !reader.is_empty() && sums.len() < BUCKETS {
                     sums.push(reader.uint()?);
                 }
                 reader
                     .is_empty()
-                    .then_some(Query::Differences { since, after, sums })
+                    .then_some(Query::Differences { since, after, until, sums })
                     .ok_or(Malformed)
             }
             1 => {
@@ -256,7 +261,8 @@ mod tests {
             assert_specified(&format!("The bucket of `{key}`"), &[bucket_of(key) as u8]);
             sums[bucket_of(key)] = hash;
         }
-        let query = Query::Differences { since: 0, after: None, sums: fold_sums(&sums, 5) };
+        let sums = fold_sums(&sums, 5);
+        let query = Query::Differences { since: 0, after: None, until: None, sums };
         assert_specified("A query for differences, with five sums", &query.encode());
     }
 }

@@ -3,7 +3,7 @@
 //! These run without the checker, which would compare thousands of messages after every step.
 
 use grapevine::sim::{Faults, Link, Scope};
-use grapevine::{Delivery, SetOptions, Subscription, Topic};
+use grapevine::{Config, Delivery, SetOptions, Subscription, Topic};
 use grapevine_testkit::ms;
 use grapevine_testkit::nodes::round_trip;
 
@@ -73,6 +73,44 @@ fn import_ends_in_a_time_that_fits_the_link() {
         assert!(traffic(&sim, &members[5]) < 1_000);
         assert_eq!(failures(&members), 0);
     }
+}
+
+/// The bytes that a slow member receives to catch up, after it has missed 160 writes that are
+/// spread over a table with this many keys.
+fn cost_of_catching_up(keys: usize, key_bytes: usize, max_datagram: usize) -> u64 {
+    let sim = Sim::new(1);
+    put_behind_modem(&sim, 1, ms(50));
+    let mut config = Config::default();
+    config.max_datagram = max_datagram;
+    let builder = |number| Builder::from(config.clone()).bind(addr(number)).seed(addr(0));
+    let members = [0, 1].map(|number| Member::join(&sim, builder(number)));
+    let write = |step, value: &str| {
+        for number in (0..keys).step_by(step) {
+            members[0].shared.set(&format!("{number:0key_bytes$}"), value).unwrap();
+        }
+    };
+    write(1, "old");
+    sim.run_for(secs(60));
+    settle(&sim, &members, keys);
+    sim.isolate(members[1].node.addr());
+    sim.run_for(secs(30));
+    write(keys / 160, "new");
+    sim.run_for(secs(30));
+    let before = members[1].node.stats().bytes_received;
+    sim.heal();
+    settle(&sim, &members, keys);
+    members[1].node.stats().bytes_received - before
+}
+
+#[test]
+fn catching_up_does_not_cost_a_list_of_the_whole_table() {
+    let bytes = cost_of_catching_up(16_000, 12, 1_400);
+    assert!(bytes < 160_000, "{bytes}");
+}
+
+#[test]
+fn member_catches_up_on_the_longest_keys_in_the_smallest_datagrams() {
+    cost_of_catching_up(800, 256, 576);
 }
 
 #[test]

@@ -214,7 +214,8 @@ fn add_shared_keys(mut add: impl FnMut(&'static str, Message<'_>), limit: Answer
 
     let table_sum = value.hash().wrapping_add(tombstone.hash());
     add("handover", Message::Handover(Handover { since: 0, changes: 2, table_sum }));
-    let query = Query::Differences { since: 0, after: None, sums: vec![table_sum as u32] }.encode();
+    let sums = vec![table_sum as u32];
+    let query = Query::Differences { since: 0, after: None, until: None, sums }.encode();
     add("pull", Message::Pull(Pull { id: 11, limit, query: &query }));
     let mut items = Vec::new();
     put_shared_id(&mut items, "mode", &value);
