@@ -59,10 +59,16 @@ pub(super) fn round(interval: Duration, round_trip: Duration) -> Duration {
     shortest_suspicion(interval) / ROUNDS + round_trip
 }
 
+/// The same for one suspect, which may be much farther away than the average member.
+fn round_with(cx: &Context, suspect: PeerAddr) -> Duration {
+    let path = cx.estimate(suspect);
+    round(cx.config.interval, cx.round_trip.mean().max(path.base().min(path.round_trip())))
+}
+
 impl Suspicions {
     pub(crate) fn begin(&mut self, cx: &mut Context, peer: PeerAddr) {
         let asks = cx.rng.usize(..=cx.members.alive().len()) < ASKING as usize;
-        let due = cx.awake + round(cx.config.interval, cx.round_trip.mean());
+        let due = cx.awake + round_with(cx, peer);
         let asked = asks.then_some(0);
         self.suspects.insert(peer, Suspicion { due, rounds: 0, asked, is_extended: false });
         self.deadline = Some(self.deadline.map_or(due, |other| other.min(due)));
@@ -99,7 +105,7 @@ impl Suspicions {
             if awake < suspicion.due {
                 continue;
             }
-            suspicion.due = awake + round;
+            suspicion.due = awake + round_with(cx, peer);
             suspicion.rounds += 1;
             if suspicion.asked.is_none() && may_miss(peer) {
                 suspicion.asked = Some(0);
@@ -135,5 +141,24 @@ impl Suspicions {
     fn drop_refuted(&mut self, awake: Instant, members: &Members) {
         let is_suspected = |peer| members.get(peer).is_some_and(|member| member.is_suspected());
         self.suspects.retain(|peer, suspicion| awake < suspicion.due || is_suspected(*peer));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn distant_suspect_gets_longer_rounds_than_the_average_member() {
+        let cx = &mut Context::with_peers(2);
+        let (now, peers) = (cx.now, cx.members.alive().to_vec());
+        cx.round_trip.sample(now, Duration::from_millis(10));
+        cx.estimate_mut(peers[1]).sample(now, Duration::from_millis(800));
+        let rounds = [peers[0], peers[1]].map(|peer| {
+            let mut suspicions = Suspicions::default();
+            suspicions.begin(cx, peer);
+            (suspicions.next_deadline().unwrap() - cx.awake).as_millis()
+        });
+        assert_eq!(rounds, [110, 900]);
     }
 }
