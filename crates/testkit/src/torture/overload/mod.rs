@@ -292,7 +292,13 @@ impl Cluster<'_> {
         loop {
             let is_last_chance = self.now() - start >= allowed;
             let traffic = self.measure_traffic()?;
-            let is_busy = |it: &usize| traffic[*it] > normal[*it] * NORMAL_FACTOR + NORMAL_MARGIN;
+            // A remote member's links may have been lazy before, and be eager now. It then passes
+            // on the steady load, which costs less than publishing it.
+            let is_forwarding =
+                |it: usize| !self.links.of(it).is_lan() && traffic[it] < traffic[self.publisher];
+            let is_busy = |it: &usize| {
+                traffic[*it] > normal[*it] * NORMAL_FACTOR + NORMAL_MARGIN && !is_forwarding(*it)
+            };
             let Some(member) = (0..traffic.len()).find(is_busy) else { break };
             if is_last_chance {
                 let problem = format!(
