@@ -152,7 +152,8 @@ impl Broadcast {
             return;
         }
         let now = cx.now;
-        if let Some(round_trip) = cx.uplink.handle_answer(now, ping.id, &cx.estimate(sender.peer)) {
+        let path = cx.estimate(sender.peer);
+        if let Some(round_trip) = cx.uplink.handle_answer(now, ping.id, sender.peer, &path) {
             cx.estimate_mut(sender.peer).sample(now, round_trip);
         } else if let Direct::Local(search) = &mut self.direct
             && search.handle_answer(cx, sender.peer, ping.id)

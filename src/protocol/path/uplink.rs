@@ -34,6 +34,8 @@ pub(crate) struct Uplink {
     /// The round trip to the nearest peer while this node was sending little. A path's own estimate
     /// won't do, because it gets used to a queue that stays.
     base: Option<Duration>,
+    /// The peer that `base` was measured with.
+    nearest: PeerAddr,
     /// The bytes that may still be in the queue.
     unconfirmed: usize,
     /// When they will have left, at the known rate.
@@ -63,6 +65,7 @@ impl Default for Uplink {
         Uplink {
             window: Window::new(FIRST_WINDOW),
             base: None,
+            nearest: PeerAddr::LOWEST,
             unconfirmed: 0,
             drained_at: Instant::ZERO,
             first_sent: Instant::ZERO,
@@ -168,12 +171,13 @@ impl Uplink {
         self.next_ping = now + nearest.timeout(Duration::ZERO, self.pings.len() as u32);
     }
 
-    /// Handles the answer to a ping that took this `path`. Returns its round trip if it is the
-    /// first.
+    /// Handles the answer to a ping that took this `path` to `peer`. Returns its round trip if it
+    /// is the first.
     pub(crate) fn handle_answer(
         &mut self,
         now: Instant,
         id: u32,
+        peer: PeerAddr,
         path: &Estimate,
     ) -> Option<Duration> {
         let &Pinged { at, flight, .. } = self.pings.iter().find(|pinged| pinged.id == id)?;
@@ -182,13 +186,19 @@ impl Uplink {
         self.first_sent = at;
         let sample = now - at;
         let base = self.base.or(path.current().map(|_| path.base())).unwrap_or(sample);
+        // If the nearest peer hasn't answered, the way to a farther one is not a queue.
+        let is_farther = peer != self.nearest && path.base() > base;
+        let base = if is_farther { path.base() } else { base };
         let delays = Delays::new(base.min(sample), sample);
         let was_saturated = self.is_saturated(now);
         let is_congested = (self.is_suspect || was_saturated) && delays.is_congested;
         self.is_suspect = delays.is_congested;
         // Whatever still delays the smallest window isn't this node's doing.
         let is_smallest = is_congested && self.window.size() == MIN_WINDOW;
-        self.base = Some(if is_smallest { sample } else { delays.base });
+        if !is_farther {
+            self.base = Some(if is_smallest { sample } else { delays.base });
+            self.nearest = peer;
+        }
         let size = self.window.size();
         self.window.adapt(flight, Delays { is_congested, ..delays });
         self.drained_at = now + self.sending_time(now, self.unconfirmed);
@@ -201,5 +211,29 @@ impl Uplink {
             self.window.limit_to(size + MIN_WINDOW);
         }
         Some(sample)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::context::Context;
+
+    #[test]
+    fn way_to_a_farther_witness_is_not_a_queue() {
+        let cx = &mut Context::with_peers(2);
+        let peers = cx.members.alive().to_vec();
+        let mut uplink = Uplink::default();
+        let mut now = cx.now;
+        let mut is_saturated_after = |(index, millis): (usize, u64)| {
+            let (peer, round_trip) = (peers[index], Duration::from_millis(millis));
+            cx.estimate_mut(peer).sample(now, round_trip);
+            uplink.pinged(now, 1, &cx.estimate(peer));
+            now = now + round_trip;
+            uplink.handle_answer(now, 1, peer, &cx.estimate(peer));
+            uplink.is_saturated(now)
+        };
+        assert_eq!([(0, 300), (1, 600), (1, 600)].map(&mut is_saturated_after), [false; 3]);
+        assert_eq!([(0, 600), (0, 600)].map(&mut is_saturated_after), [false, true]);
     }
 }
