@@ -23,6 +23,9 @@
 //!    isn't waiting for the rest of a peer's table, and has waited for its seeds. That wait is ten
 //!    times as long after signs of a running cluster.
 //!
+//! A node that has lost touch while it was fetching the table doesn't start a cluster while the
+//! member that had it is listed as failed, unless it has a saved table (see `shared::repair`).
+//!
 //! A node is a seed if it has no seeds, or finds itself among them. A node that falls back on its
 //! saved table is not ready; it only lets applications read the shared keys.
 

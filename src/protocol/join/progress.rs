@@ -331,6 +331,9 @@ impl Join {
             parts.push(format!("the map of {peer} exceeds this node's `limits` ({advice})"));
         } else if self.is_searching() && cx.members.len() >= cx.config.limits.peers {
             parts.push("the cluster has more members than `limits.peers` allows".to_owned());
+        } else if cx.awaits_table && cx.members.alive().is_empty() {
+            let advice = "if the cluster is gone for good, restart this node";
+            parts.push(format!("lost touch before all shared keys had arrived ({advice})"));
         } else if !self.is_searching() && !self.is_done() {
             let maps = cx.members.pending().count().max(1);
             parts.push(format!("still waiting for keys from {maps} of the members"));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use log::Level;
 
 use crate::instant::Instant;
-use crate::member::PeerAddr;
+use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::shared::merge;
@@ -145,6 +145,10 @@ impl Repair {
         if has_all_of(&cx.table, heartbeat.table_sum) {
             self.differences.retain(|old| old.latest.path.to != cx.source(sender).to);
             let lacks_table_too = heartbeat.table_sum == 0 && cx.awaits_table;
+            if is_established {
+                // There is a cluster to join now, so a failed source isn't worth the wait.
+                self.source = self.source.filter(|peer| cx.members.is_alive(*peer));
+            }
             if is_established && !lacks_table_too {
                 self.has_compared = true;
                 self.complete_at = Some(cx.now);
@@ -216,8 +220,18 @@ impl Repair {
         }
     }
 
+    /// Keeps a newcomer without a saved table waiting for a source that may only be cut off. If it
+    /// started a cluster instead, applications would replace the missing settings with defaults.
+    fn wait_for_failed_source(&mut self, cx: &Context) {
+        let state = self.source.and_then(|source| cx.members.state(source));
+        if state == Some(MemberState::Failed) && !cx.is_table_readable() {
+            self.has_source_until = cx.now + cx.config.interval * SOURCE_INTERVALS;
+        }
+    }
+
     pub(crate) fn handle_interval(&mut self, cx: &mut Context) {
         if cx.awaits_table {
+            self.wait_for_failed_source(cx);
             self.probe_sources(cx);
         }
         let Context { now, ref table, .. } = *cx;
