@@ -19,7 +19,8 @@ use crate::protocol::path::{Path, Sender};
 use crate::protocol::state::{Content, Entry, Members, ServedMap, ValueId, is_transient};
 use crate::protocol::transfer::{Name, Transfers};
 use crate::protocol::wire::{
-    AnswerLimit, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Message, Piece, Pull,
+    AnswerLimit, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Message, Packed,
+    Packer, Piece, Pull,
 };
 
 use answer::{Answer, Rest, in_serving_order};
@@ -104,6 +105,15 @@ impl Request {
             Some(owner) => Subject::Map(owner),
             None => Subject::SharedKeys { is_urgent: self.limit.is_exempt },
         }
+    }
+
+    /// Whether it asks for so few entries that they take one datagram, just like a refusal.
+    fn has_short_answer(&self, cx: &Context) -> bool {
+        let Wanted::Entries { digests, omits_transient, .. } = &self.wanted else { return false };
+        let mut packer = Packer::for_answers(cx.room());
+        packer.omits_transient = *omits_transient;
+        let fits = |mut digest| packer.put(&cx.members, cx.now, &mut digest, 0) == Packed::All;
+        digests.iter().copied().all(fits)
     }
 
     /// Whether both requests belong to the same transfer. A receiver runs only one transfer at a
@@ -333,6 +343,9 @@ impl Server {
     fn reserve_uplink(&mut self, cx: &Context, request: &Request) -> bool {
         if !cx.uplink.is_saturated(cx.now) {
             self.reservations = Reservations::default();
+            return true;
+        }
+        if request.has_short_answer(cx) {
             return true;
         }
         let is_served = |peer| self.answers.iter().any(|(other, _)| other.path.peer() == peer);

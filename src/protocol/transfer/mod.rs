@@ -288,6 +288,9 @@ impl Transfers {
             self.advance(cx, index);
         }
         for index in 0..self.running.len() {
+            self.overtake_if_late(cx, index);
+        }
+        for index in 0..self.running.len() {
             self.request_if_room(cx, index);
         }
         if std::mem::take(&mut self.has_changed) {
@@ -343,31 +346,30 @@ impl Transfers {
         if let Some(server) = server.or_else(|| self.next_server(cx, &mut transfer)) {
             transfer.server = server;
         }
-        let overtaking = self.overtake_if_late(cx, &mut transfer);
         self.running.push(transfer);
-        self.running.extend(overtaking);
     }
 
-    /// A second transfer for the lasting entries, if the first one is taking long. Entries
+    /// Adds a second transfer for the lasting entries, if the first one is taking long. Entries
     /// arrive in order, so they could otherwise wait behind transient ones until their TTLs end.
-    fn overtake_if_late(&self, cx: &Context, transfer: &mut Transfer) -> Option<Transfer> {
-        let Target::Entries(entries) = &transfer.target else { return None };
-        if cx.now - transfer.overtaken < BEHIND_AFTER {
-            return None;
+    fn overtake_if_late(&mut self, cx: &Context, index: usize) {
+        let transfer = &self.running[index];
+        let Target::Entries(entries) = &transfer.target else { return };
+        if transfer.requests.is_pending() || cx.now - transfer.overtaken < BEHIND_AFTER {
+            return;
         }
-        transfer.overtaken = cx.now;
         let is_held_up = |owner: &PeerAddr| {
             entries.scope() == Scope::All
                 && cx.members.get(*owner).is_some_and(|member| member.map().has_transient())
                 && !self.is_fetching(*owner, Scope::Lasting)
         };
         let owners: Vec<_> = entries.owners().filter(is_held_up).map(|it| (it, u64::MAX)).collect();
-        if owners.is_empty() {
-            return None;
+        let server = transfer.server;
+        self.running[index].overtaken = cx.now;
+        if !owners.is_empty() {
+            let is_recent = false;
+            let target = Target::Entries(EntriesTransfer::new(owners, Scope::Lasting, is_recent));
+            self.running.push(Transfer::new(target, server, cx.now));
         }
-        let is_recent = false;
-        let target = Target::Entries(EntriesTransfer::new(owners, Scope::Lasting, is_recent));
-        Some(Transfer::new(target, transfer.server, cx.now))
     }
 
     /// The server for the next request, if it should change.

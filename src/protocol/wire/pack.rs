@@ -100,7 +100,9 @@ impl Packer {
             // The receiver is better off waiting for a neighbor that has everything.
             return Packed::All;
         }
-        let omits_transient = self.omits_transient || has_declined;
+        // A rumor would otherwise have to stop before the first missing one, and hold up the rest.
+        let passes_over = self.is_rumor && omitted.missing_after.is_some();
+        let omits_transient = self.omits_transient || has_declined || passes_over;
         if !omits_transient && let Some(version) = omitted.missing_after {
             last = last.min(version);
         }

@@ -147,6 +147,37 @@ fn overloaded_member_gets_what_fits_and_keeps_the_publishers_lease() {
     assert_eq!(failures(&members), 0);
 }
 
+/// Whether a lease outlasts its owner's large values and messages, with three members behind modems.
+fn does_slow_publisher_keep_its_lease(seed: u64) -> bool {
+    let sim = Sim::new(seed);
+    for number in 2..5 {
+        put_behind_modem(&sim, number, ms(800));
+        sim.add_faults(Scope::Node(addr(number).into()), Faults::NONE.with_loss(0.03));
+    }
+    let members = cluster(&sim, 5);
+    let publisher = &members[2].node;
+    let renew = || publisher.set_with("lease", "held", SetOptions::new().ttl(secs(30)));
+    renew().unwrap();
+    sim.run_for(secs(5));
+    for number in 0..8 {
+        publisher.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+    }
+    (0..90).all(|second| {
+        if second % 10 == 0 {
+            renew().unwrap();
+        }
+        publish_for(&sim, &news(&members[2]), 20, secs(1));
+        members.iter().all(|member| member.node.get(publisher.addr(), "lease").is_some())
+    })
+}
+
+#[test]
+#[ignore = "slow"]
+fn lease_rarely_expires_behind_an_overloaded_uplink() {
+    let expired = (0..10).filter(|seed| !does_slow_publisher_keep_its_lease(*seed)).count();
+    assert!(expired <= 2, "it has expired in {expired} of 10 runs");
+}
+
 #[test]
 fn large_messages_keep_arriving_when_they_do_not_all_fit() {
     let sim = Sim::new(1);
@@ -397,6 +428,44 @@ fn newcomers_that_are_cut_off_together_wait_for_the_whole_table() {
         newcomer.node.wait_joined(secs(60)).unwrap();
         assert_eq!(newcomer.node.stats().shared_keys, 1_000);
     }
+}
+
+/// Starts seeds behind modems, and cuts them off for 90 s while they are fetching the table.
+fn cut_off_seeds(sim: &Sim, count: u8) -> (Vec<Member>, Vec<Member>) {
+    let members = cluster(sim, 2);
+    import(&members[0], 1_000, 500);
+    let start = |number| {
+        put_behind_modem(sim, number, ms(50));
+        Member::start(sim, builder(number).seed(addr(number)))
+    };
+    let seeds: Vec<Member> = (2..2 + count).map(start).collect();
+    sim.run_for(secs(8));
+    sim.cut(&addrs(&members), &addrs(&seeds));
+    sim.run_for(secs(90));
+    assert!(seeds.iter().all(|it| !it.node.health().is_ready()));
+    (members, seeds)
+}
+
+#[test]
+fn seeds_that_are_cut_off_do_not_start_a_cluster_with_part_of_the_table() {
+    for count in [1, 2] {
+        let sim = Sim::new(1);
+        let (_members, seeds) = cut_off_seeds(&sim, count);
+        sim.heal();
+        for seed in &seeds {
+            seed.node.wait_joined(secs(60)).unwrap();
+            assert_eq!(seed.node.stats().shared_keys, 1_000);
+        }
+    }
+}
+
+#[test]
+fn seed_with_part_of_the_table_starts_a_cluster_once_it_has_forgotten_the_old_one() {
+    let sim = Sim::new(1);
+    let (_members, seeds) = cut_off_seeds(&sim, 1);
+    let error = seeds[0].node.wait_joined(secs(1)).unwrap_err().to_string();
+    assert!(error.contains("lost touch before all shared keys had arrived"), "{error}");
+    seeds[0].node.wait_joined(GRACE).unwrap();
 }
 
 #[test]
