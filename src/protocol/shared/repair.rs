@@ -430,8 +430,9 @@ impl Repair {
         let is_held_up = |it: &Candidate| is_other(&it.path) && (is_full || running.holds_up(it));
         let is_needed =
             |it: &Announced| is_other(&it.source) && (is_full || running.pull.wants(&it.key));
+        let mut in_line = self.waiting.iter().chain(self.differences.iter().map(|it| &it.latest));
         running.pull.failures() >= IMPATIENT_AFTER
-            && (self.waiting.iter().any(is_held_up) || self.announced.iter().any(is_needed))
+            && (in_line.any(is_held_up) || self.announced.iter().any(is_needed))
     }
 
     /// Whether a pull is an urgent comparison, or keeps one waiting.

@@ -575,7 +575,9 @@ fn usual_scope(cx: &Context) -> Scope {
 }
 
 fn in_flight<'a>(transfers: impl Iterator<Item = &'a Transfer>) -> usize {
-    transfers.map(|transfer| transfer.requests.in_flight()).sum()
+    // A promise may take seconds, and mustn't keep other values from beginning meanwhile.
+    let lent = |transfer: &Transfer| usize::from(transfer.requests.is_promised()) * ROOM_TO_BEGIN;
+    transfers.map(|it| it.requests.in_flight().saturating_sub(lent(it))).sum()
 }
 
 /// Whether a copy with this progress has entries that are missing here.
