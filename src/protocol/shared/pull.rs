@@ -103,9 +103,14 @@ impl Listing {
         let covered = cx.table.range((self.after.as_deref(), Some(&last))).count().max(1);
         let keys = (covered as f64 * growth) as usize;
         let end = cx.table.range((Some(&last), None)).nth(keys).map(|(key, _)| key);
-        let leaves_room_for_sums = |end: &&Key| last.len() + end.len() <= cx.room() / 2;
-        self.until = end.filter(leaves_room_for_sums).cloned();
-        self.after = Some(last);
+        self.after = Some(last.clone());
+        self.end_at(cx, end.map(|key| &**key));
+    }
+
+    /// Ends the range at this key, unless a query would then have too little room for the sums.
+    fn end_at(&mut self, cx: &Context, end: Option<&str>) {
+        let used = self.after.as_deref().map_or(0, str::len);
+        self.until = end.filter(|end| used + end.len() <= cx.room() / 2).map(Key::from);
     }
 }
 
@@ -168,7 +173,8 @@ impl Pull {
         let current = cx.estimate(self.server.peer());
         let path = cx.estimate(other);
         // Only trying it can tell how fast an unmeasured path is.
-        let is_faster = path.current().is_none() || path.throughput() > current.throughput() * 2.0;
+        let is_untried = path.current().is_none() && !path.is_silent();
+        let is_faster = is_untried || path.throughput() > current.throughput() * 2.0;
         other != self.server.peer() && (self.is_stuck(cx) || (is_faster && self.pages > 0))
     }
 
@@ -393,7 +399,7 @@ impl Pull {
         if let Some(asked_up_to) = self.asked_up_to.take() {
             let answered_up_to = if page.is_last { &asked_up_to } else { last_key };
             self.drop_settled(&cx.table, answered_up_to);
-        } else if self.switch_to_whole_buckets(page) {
+        } else if self.switch_to_whole_buckets(cx, page, last_key) {
             // The same keys are listed again.
             self.wanted = SortedMap::new();
         } else if let Some(listing) = &mut self.listing {
@@ -406,16 +412,16 @@ impl Pull {
             // with its square. A window of waste takes as long as the query that would avoid it.
             let window = cx.estimate(self.server.peer()).incoming.size();
             listing.continue_after(cx, last, (window as f64 / wasted as f64).sqrt());
-            if useless * 2 > items {
-                // The records are arriving some other way.
-                listing.whole_buckets = [false; BUCKETS];
-            }
+            // Keys are spread evenly, so if most are missing in some buckets, they are in all. That
+            // ends when the records are arriving some other way.
+            let lacks_most = listing.whole_buckets.contains(&true) && useless * 2 <= items;
+            listing.whole_buckets = [lacks_most; BUCKETS];
         }
     }
 
     /// If many listed records are missing, asks for the whole of the buckets in which most are.
     /// Returns whether that changes anything.
-    fn switch_to_whole_buckets(&mut self, page: &Page<'_>) -> bool {
+    fn switch_to_whole_buckets(&mut self, cx: &Context, page: &Page<'_>, last_key: &str) -> bool {
         let Some(listing) = &mut self.listing else { return false };
         if self.wanted.len() < MANY_KEYS || self.findings.has_refused {
             return false;
@@ -430,6 +436,9 @@ impl Pull {
         if has_switched {
             // The buckets that were whole so far have just arrived, and needn't come again.
             listing.whole_buckets = wanted;
+            if !page.is_last {
+                listing.end_at(cx, Some(last_key));
+            }
         }
         has_switched
     }
