@@ -57,9 +57,12 @@ enum Phase {
     Entries {
         agreed: Instant,
     },
-    /// This node is fetching these members' large values, up to these versions. Later values don't
-    /// count, or a busy cluster could never be joined.
-    Values(Vec<(PeerAddr, u64)>),
+    /// This node is fetching these members' large values, up to these versions, and waiting for the
+    /// members that are pending. Later values don't count, or a busy cluster could never be joined.
+    Values {
+        agreed: Instant,
+        versions: Vec<(PeerAddr, u64)>,
+    },
     Done,
 }
 
@@ -97,9 +100,9 @@ impl Join {
     /// Whether the join is waiting for maps or values, and not for something that may never happen.
     pub(super) fn needs_state(&self, members: &Members) -> bool {
         match &self.phase {
-            Phase::Searching => members.pending().next().is_some(),
+            Phase::Values { versions, .. } if !versions.is_empty() => true,
+            Phase::Searching | Phase::Values { .. } => members.pending().next().is_some(),
             Phase::Entries { .. } => true,
-            Phase::Values(versions) => !versions.is_empty(),
             Phase::Done => false,
         }
     }
@@ -292,28 +295,23 @@ impl Join {
         if members.alive().is_empty() {
             self.phase = Phase::Searching;
         }
-        if let Phase::Entries { agreed } = self.phase {
-            let was_there = |peer| members.get(peer).is_some_and(|member| member.since() <= agreed);
-            let has_all_entries =
-                !members.pending().any(was_there) && !is_fetching(self.began, agreed);
-            if has_all_entries {
-                let mut versions = Vec::new();
-                for peer in members.awaiting() {
-                    if let Some(member) = members.get(peer)
-                        && was_there(peer)
-                    {
-                        versions.push((peer, member.progress().max_version));
-                    }
-                }
-                self.phase = Phase::Values(versions);
-            }
+        let (Phase::Entries { agreed } | Phase::Values { agreed, .. }) = self.phase else { return };
+        if is_fetching(self.began, agreed) {
+            return;
         }
-        if let Phase::Values(versions) = &mut self.phase {
+        let was_there = |peer| members.get(peer).is_some_and(|member| member.since() <= agreed);
+        if matches!(self.phase, Phase::Entries { .. }) {
+            let version = |peer| Some((peer, members.get(peer)?.progress().max_version));
+            let owners = members.awaiting().filter(|peer| was_there(*peer));
+            self.phase = Phase::Values { agreed, versions: owners.filter_map(version).collect() };
+        }
+        if let Phase::Values { versions, .. } = &mut self.phase {
             versions.retain(|(peer, version)| {
                 let Some(member) = members.get(*peer) else { return false };
                 members.is_alive(*peer) && member.map().lacks_values_up_to(*version)
             });
-            if versions.is_empty() && over_limit(members).is_none() {
+            let has_everything = versions.is_empty() && !members.pending().any(was_there);
+            if has_everything && over_limit(members).is_none() {
                 self.phase = Phase::Done;
             }
         }
