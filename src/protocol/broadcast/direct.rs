@@ -112,10 +112,18 @@ impl Direct {
             search.relayed_to.retain(|(receiver, _)| *receiver != peer);
             return search.found.len() + search.relayed_to.len() < before;
         }
-        if cx.now < search.needed_until && search.to_ping.len() < CANDIDATES {
-            search.to_ping.push(peer);
-        }
+        search.consider(cx, peer);
         false
+    }
+
+    /// Notes that a peer is no longer a neighbor. The search has skipped it for being one.
+    pub(super) fn lost_neighbor(&mut self, cx: &Context, peer: PeerAddr) {
+        if let Direct::Local(search) = self
+            && cx.members.is_alive(peer)
+            && !is_slow(cx, peer)
+        {
+            search.consider(cx, peer);
+        }
     }
 
     pub(super) fn note_own_change(&mut self) {
@@ -161,6 +169,13 @@ impl Search {
                  routine changes to pass through a slow member; give each site's members a `zone`"
             );
             cx.out.log(Level::Warn, text);
+        }
+    }
+
+    /// Adds a candidate to a search that is under way.
+    fn consider(&mut self, cx: &Context, peer: PeerAddr) {
+        if cx.now < self.needed_until && self.to_ping.len() < CANDIDATES {
+            self.to_ping.push(peer);
         }
     }
 

@@ -175,6 +175,9 @@ impl Broadcast {
         };
         let mut old_links: Vec<Link> = self.links.extract_if(.., is_old).collect();
         old_links.retain(|link| link.role == Role::Neighbor);
+        for link in &old_links {
+            self.direct.lost_neighbor(cx, link.peer);
+        }
         for (peer, role) in wanted {
             if self.link(peer).is_some() {
                 continue;
