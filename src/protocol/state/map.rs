@@ -81,6 +81,8 @@ pub struct Map {
     pub(crate) owner_version: u64,
     /// Boxed, because few copies ever omit anything.
     pub(crate) omitted: Option<Box<Omitted>>,
+    /// The latest transient entry that has expired here. It stands in for their tombstones.
+    expired_up_to: u64,
 }
 
 impl Map {
@@ -99,6 +101,7 @@ impl Map {
         has_stale_of_this_generation: false,
         owner_version: 1,
         omitted: None,
+        expired_up_to: 0,
     };
 
     /// The entry for a key, whether or not it is readable.
@@ -188,6 +191,11 @@ impl Map {
     /// The transient entries that this copy lacks.
     pub fn omitted(&self) -> Omitted {
         self.omitted.as_deref().copied().unwrap_or_default()
+    }
+
+    /// Whether a transient entry has expired here already. It may live a little longer elsewhere.
+    pub(crate) fn has_expired(&self, key: &str, version: u64) -> bool {
+        version <= self.expired_up_to && is_transient(key) && self.get(key).is_none()
     }
 
     /// Whether the owner is known to write transient entries.
@@ -378,7 +386,9 @@ impl Map {
         }
         let key = key.clone();
         let old = self.take(&key)?;
-        if self.awaits(&key).is_none() && !is_transient(&key) {
+        if is_transient(&key) {
+            self.expired_up_to = self.expired_up_to.max(old.version);
+        } else if self.awaits(&key).is_none() {
             self.put(&key, Entry { content: Content::Expired, value_hash: 0, ..old });
         }
         Some((key, old))
@@ -411,6 +421,7 @@ impl Map {
     pub(crate) fn mark_old_generation_stale(&mut self) {
         self.owner_version = 0;
         self.omitted = None;
+        self.expired_up_to = 0;
         let confirmed = std::mem::take(&mut self.by_version);
         let mut keys: Vec<Key> = confirmed.iter().map(|(_, key)| key.clone()).collect();
         if std::mem::take(&mut self.has_stale_of_this_generation) {

@@ -185,6 +185,9 @@ impl Replica {
                 continue;
             }
             previous = entry.version;
+            if self.map.has_expired(&entry.key, entry.version) {
+                continue;
+            }
             let would_stay =
                 entry.content.size() > 0 && entry.ttl.is_none_or(|ttl| ttl > TRANSIENT_TTL);
             if would_stay && is_transient(&entry.key) {
