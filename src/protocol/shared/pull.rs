@@ -189,8 +189,10 @@ impl Pull {
 
     /// Changes servers if that is planned, and no part of a page would be lost for nothing.
     fn move_if_due(&mut self, cx: &mut Context) {
-        let is_working = !self.is_broken && !self.is_stuck(cx);
-        if is_working && (self.partial.is_some() || self.requests.is_pending()) {
+        // Even a silent server gets the time to answer, or no path could ever recover.
+        let is_waiting = self.requests.is_pending() && !self.is_queued();
+        let has_part = self.partial.is_some() && !self.is_stuck(cx);
+        if !self.is_broken && (is_waiting || has_part) {
             return;
         }
         let Some(server) = self.next_server else { return };
@@ -472,5 +474,31 @@ impl Pull {
                 self.want(key.clone(), *id);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pull_leaves_a_silent_server_only_when_its_request_is_over() {
+        let cx = &mut Context::with_peers(2);
+        let [first, second] = [0, 1].map(|index| cx.path_to(cx.members.alive()[index]));
+        let mut pull = Pull::of_table(first, &cx.table, 0, false);
+        pull.advance(cx, true);
+        let time_out = |pull: &mut Pull, cx: &mut Context| {
+            cx.now = pull.deadline().unwrap();
+            pull.handle_deadline(cx);
+            pull.advance(cx, true);
+        };
+        while !cx.estimate(first.peer()).is_silent() {
+            time_out(&mut pull, cx);
+        }
+        pull.move_to(second);
+        pull.advance(cx, true);
+        assert_eq!(pull.server.to, first.to);
+        time_out(&mut pull, cx);
+        assert_eq!(pull.server.to, second.to);
     }
 }
