@@ -40,7 +40,7 @@ OLD = pack([wire.TOMBSTONE, STARTED * 1000, 0, "web-1", 365 * DAY])
 ITEMS = pack(["mode", MODE, 4000], ["old", OLD, None])
 TABLE = Table()
 TABLE.merge(ITEMS)
-PAGE = pack(1, TABLE.changes, pack(*TABLE.differences(None, [1])))
+PAGE = pack(1, TABLE.changes, pack(*TABLE.differences(None, None, [1])))
 PAGE_ID = (len(PAGE), hash64(PAGE))
 
 
