@@ -12,6 +12,8 @@ use crate::protocol::witness::is_refuted;
 
 /// How long to wait for a departed member's last messages, or for word that it left gracefully.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// The round trips to wait on top of that, because the messages may have to be fetched.
+const ROUND_TRIPS: u32 = 4;
 const RECHECK: Duration = Duration::from_secs(1);
 const MAX_DOUBTS: usize = 4_096;
 
@@ -53,7 +55,8 @@ impl Losses {
                 !is_complete && !is_refuted(maps.members(), departure)
             });
             has_lost |= self.doubts.len() > MAX_DOUBTS;
-            has_lost |= self.doubts.values().any(|doubt| now - doubt.since >= PATIENCE);
+            let patience = PATIENCE + maps.round_trip() * ROUND_TRIPS;
+            has_lost |= self.doubts.values().any(|doubt| now - doubt.since >= patience);
             questions = self.doubts.values().map(|doubt| doubt.at(now)).collect();
         }
         if has_lost {
