@@ -151,7 +151,8 @@ mod tests {
     #[test]
     fn distant_suspect_gets_longer_rounds_than_the_average_member() {
         let cx = &mut Context::with_peers(2);
-        let (now, peers) = (cx.now, cx.members.alive().to_vec());
+        let now = cx.now;
+        let peers = cx.members.alive().to_vec();
         cx.round_trip.sample(now, Duration::from_millis(10));
         cx.estimate_mut(peers[1]).sample(now, Duration::from_millis(800));
         let rounds = [peers[0], peers[1]].map(|peer| {

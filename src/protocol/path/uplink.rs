@@ -226,7 +226,8 @@ mod tests {
         let mut uplink = Uplink::default();
         let mut now = cx.now;
         let mut is_saturated_after = |(index, millis): (usize, u64)| {
-            let (peer, round_trip) = (peers[index], Duration::from_millis(millis));
+            let peer = peers[index];
+            let round_trip = Duration::from_millis(millis);
             cx.estimate_mut(peer).sample(now, round_trip);
             uplink.pinged(now, 1, &cx.estimate(peer));
             now = now + round_trip;
