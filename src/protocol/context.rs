@@ -18,6 +18,7 @@ use crate::protocol::incidents::Incidents;
 use crate::protocol::output::Output;
 use crate::protocol::path::{
     Delays, Estimate, Estimates, Path, ReplyBudget, RoundTrip, Sender, Tokens, Uplink,
+    is_much_longer,
 };
 use crate::protocol::state::{KeyCache, Members, Progress, Record, Table};
 use crate::protocol::wire::{
@@ -318,11 +319,14 @@ impl Context {
         sent
     }
 
-    /// Sends a request. Losing it would leave the path idle until its timeout, so on a lossy path
-    /// it goes out twice. The receiver's replay window drops the second copy.
+    /// Sends a request. Losing it would leave the path idle until its timeout, so it goes out
+    /// twice if that is likely, or would take unusually long. The receiver's replay window drops
+    /// the second copy.
     pub(crate) fn send_request(&mut self, path: &Path, request: &Message<'_>) {
         self.send(path, request);
-        if path.is_validated && self.estimate(path.peer()).is_lossy() {
+        let estimate = self.estimate(path.peer());
+        let is_slow = is_much_longer(estimate.round_trip(), self.round_trip.mean());
+        if path.is_validated && (estimate.is_lossy() || is_slow) {
             self.send(path, request);
         }
     }

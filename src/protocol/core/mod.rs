@@ -204,7 +204,7 @@ impl Core {
         NameConflicts::handle_interval(cx);
         witness::handle_interval(cx);
         self.anti_entropy.handle_interval(cx, substitute);
-        cx.estimates.drop_unused(cx.now);
+        cx.estimates.handle_interval(cx.now);
         self.broadcast.handle_interval(cx);
         self.transfers.handle_interval(cx);
         self.repair.handle_interval(cx);

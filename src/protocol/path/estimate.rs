@@ -104,6 +104,7 @@ impl Estimate {
         });
         self.round_trip.sample(now, sample);
         queue.sample(now, sample);
+        let is_empty = queue.recent.iter().all(|sample| *sample < MIN_LATENESS);
         let is_congested = queue.current() > queue.base + target_queue(queue.base);
         let delays = Delays { base: queue.base, queued: sample - queue.base, is_congested };
         // A short queue overflows before it gets long. Unlike random loss, that does come with some
@@ -112,7 +113,26 @@ impl Estimate {
         if is_congested || may_overflow {
             self.congested_until = now + self.congestion_cycle();
         }
+        if is_empty && !self.is_remote() {
+            self.forget_queue(now);
+        }
         delays
+    }
+
+    /// Starts the smoothed round trip afresh, because the queue that has raised it is gone. It
+    /// would otherwise take dozens of samples to come down, and most paths are rarely used.
+    fn forget_queue(&mut self, now: Instant) {
+        let mut unqueued = RoundTrip::UNKNOWN;
+        unqueued.sample(now, self.base());
+        if is_much_longer(self.round_trip.timeout(), unqueued.timeout()) {
+            self.round_trip = unqueued;
+        }
+    }
+
+    /// Whether the path has been out of use for long enough to have drained.
+    fn has_rested(&self, now: Instant) -> bool {
+        let is_idle = self.queue.is_some() && self.timeouts == 0 && self.requested == 0;
+        is_idle && self.round_trip.age(now) > self.congestion_cycle()
     }
 
     /// This outlasts the time that a queue takes to drain and to fill again.
@@ -263,7 +283,8 @@ impl Estimate {
 
     /// Whether the path is slow, or hasn't been shown to be fast.
     pub(crate) fn is_narrow(&self, now: Instant) -> bool {
-        self.incoming.size() <= FIRST_INCOMING || self.is_congested(now)
+        let is_local = self.queue.is_some() && !self.is_remote();
+        (self.incoming.size() <= FIRST_INCOMING && !is_local) || self.is_congested(now)
     }
 }
 
@@ -339,12 +360,15 @@ impl Estimates {
         if !estimate.is_narrow(now) {
             return room;
         }
-        let all = self.0.iter().map(|kept| &kept.estimate);
-        let narrow = all.filter(|other| other.is_narrow(now) && !other.is_silent());
+        let busy = self.0.iter().map(|kept| &kept.estimate).filter(|other| other.requested > 0);
+        let narrow = busy.filter(|other| other.is_narrow(now) && !other.is_silent());
         let requested = narrow.map(|other| other.requested).sum();
         let slowest = (SLOWEST_RATE * estimate.base().as_secs_f32()) as usize;
         let shared = estimate.incoming.size().max(SHARED_INCOMING).max(slowest);
         let shared = shared.saturating_sub(requested);
+        // Handing out every scrap would make the requests ever smaller (RFC 1122, section 4.2.3.3).
+        let is_scrap = shared < estimate.incoming.size().min(SHARED_INCOMING) / 2;
+        let shared = if is_scrap { 0 } else { shared };
         // Without any sign of trouble, a path needn't wait for the others.
         let is_idle = estimate.requested == 0 && !estimate.is_congested(now);
         room.min(shared).max(if is_idle { MIN_WINDOW } else { 0 })
@@ -362,9 +386,13 @@ impl Estimates {
         eligible.filter_map(|kept| Some((kept.estimate.current()?, kept.peer))).min().map(|it| it.1)
     }
 
-    pub(crate) fn drop_unused(&mut self, now: Instant) {
+    /// Forgets what is out of date.
+    pub(crate) fn handle_interval(&mut self, now: Instant) {
         self.0.retain(|kept| now - kept.used < KEPT_FOR);
         self.0.shrink_to_fit();
+        for kept in self.0.iter_mut().filter(|kept| kept.estimate.has_rested(now)) {
+            kept.estimate.forget_queue(now);
+        }
     }
 
     /// A wide path beyond the local network shows that this end is fast, so a new path needn't
@@ -421,6 +449,25 @@ mod tests {
     }
 
     #[test]
+    fn timeouts_return_to_normal_once_a_queue_is_gone() {
+        let peer = std::net::SocketAddr::from(([10, 0, 0, 1], 1)).into();
+        let timeout_after = |samples: &[u64], rest: Duration| {
+            let mut estimates = Estimates::default();
+            let mut now = Instant::ZERO;
+            for millis in samples {
+                now = now + ms(100);
+                estimates.keep(now, peer, RoundTrip::UNKNOWN).sample(now, ms(*millis));
+            }
+            estimates.handle_interval(now + rest);
+            estimates.get(peer, RoundTrip::UNKNOWN).timeout(Duration::ZERO, 0)
+        };
+        assert!(timeout_after(&[700, 700, 1, 1], ms(0)) > ms(700));
+        assert_eq!(timeout_after(&[700, 700, 1, 1, 1], ms(0)), ms(21));
+        assert!(timeout_after(&[50, 700, 700], ms(1_000)) > ms(500));
+        assert_eq!(timeout_after(&[50, 700, 700], ms(5_000)), ms(150));
+    }
+
+    #[test]
     fn estimates_are_bounded_and_expire() {
         let mut estimates = Estimates::default();
         for port in 1..1_000 {
@@ -428,7 +475,7 @@ mod tests {
             estimates.keep(Instant::from_micros(port.into()), peer, RoundTrip::UNKNOWN);
         }
         assert_eq!(estimates.0.len(), MAX_KEPT);
-        estimates.drop_unused(Instant::ZERO + KEPT_FOR * 2);
+        estimates.handle_interval(Instant::ZERO + KEPT_FOR * 2);
         assert_eq!(estimates.0.capacity(), 0);
     }
 }

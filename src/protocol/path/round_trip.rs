@@ -48,6 +48,11 @@ impl RoundTrip {
         self.mean = (self.mean * 7 + sample) / 8;
     }
 
+    /// About how long ago the last sample was taken.
+    pub(super) fn age(&self, now: Instant) -> Duration {
+        now - self.next_sample
+    }
+
     pub(crate) fn mean(&self) -> Duration {
         self.mean
     }

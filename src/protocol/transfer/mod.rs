@@ -40,6 +40,8 @@ use value::ValueTransfer;
 
 /// The maximum number of concurrent transfers of each kind.
 const MAX_TRANSFERS: usize = 64;
+/// Once this many values need further requests, more of them would only divide the same rate.
+const MAX_UNFINISHED: usize = 8;
 /// The transfer of a value begins once this many more datagrams may be in flight.
 const ROOM_TO_BEGIN: usize = 2;
 /// A node counts as behind while the data it receives has been missing for longer than this, plus
@@ -526,10 +528,22 @@ impl Transfers {
     /// Requests one value per owner, round-robin.
     fn begin_values(&mut self, cx: &mut Context) {
         while self.may_begin(&cx.config.limits, Share::Values)
-            && let Some(owner) = self.turns.pop_front()
+            && let Some(owner) = self.next_turn(cx)
         {
             self.begin_next_value(cx, owner);
         }
+    }
+
+    /// The next owner whose value may begin. On narrow paths, it is better to finish a few values
+    /// than to begin many, because only a whole value can be read or passed on.
+    fn next_turn(&mut self, cx: &Context) -> Option<PeerAddr> {
+        let unfinished = self.running.iter().filter(|it| it.needs_more_pieces(cx.room())).count();
+        let is_narrow = |it: &MissingValues| cx.estimate(it.source.peer()).is_narrow(cx.now);
+        let may_begin = |owner: &PeerAddr| {
+            unfinished < MAX_UNFINISHED || !self.values.get(owner).is_some_and(is_narrow)
+        };
+        let index = self.turns.iter().position(may_begin)?;
+        self.turns.remove(index)
     }
 
     fn begin_next_value(&mut self, cx: &mut Context, owner: PeerAddr) {

@@ -312,8 +312,9 @@ impl Requests {
         }
         let is_in_order = usize::from(fragment.sequence) >= self.answer.sent;
         if is_in_order {
-            // The server may not keep to the gap, so this sample can't lower the base.
-            let sample = (now - pending.sent).saturating_sub(offset).max(estimate.base());
+            // The server may not keep to the gap, so allowing for it mustn't lower the base.
+            let waited = now - pending.sent;
+            let sample = waited.saturating_sub(offset).max(estimate.base().min(waited));
             let delays = *delays.get_or_insert_with(|| estimate.sample(now, sample));
             self.answer.delays = Some(delays);
             self.answer.first_queued.get_or_insert(delays.queued);
