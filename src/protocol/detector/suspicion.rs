@@ -7,7 +7,8 @@
 //!
 //! A region that comes back after an outage reports all other members as failed at the same time.
 //! Nearby members refute this quickly, but distant ones may need more than three average rounds, so
-//! a node extends a suspicion if other reports have just proved false.
+//! a node extends a suspicion if other reports have just proved false. It does the same for a
+//! member that it has only just heard of.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -63,6 +64,11 @@ pub(super) fn round(interval: Duration, round_trip: Duration) -> Duration {
 fn round_with(cx: &Context, suspect: PeerAddr) -> Duration {
     let path = cx.estimate(suspect);
     round(cx.config.interval, cx.round_trip.mean().max(path.base().min(path.round_trip())))
+}
+
+/// Whether a suspect could be at any distance, and the application doesn't rely on it yet.
+fn is_unmeasured_newcomer(cx: &Context, suspect: PeerAddr) -> bool {
+    !cx.members.is_listed_alive(suspect) && cx.estimate(suspect).current().is_none()
 }
 
 impl Suspicions {
@@ -123,7 +129,8 @@ impl Suspicions {
             if suspicion.rounds < ROUNDS {
                 continue;
             }
-            if awake < self.extends_until && !suspicion.is_extended {
+            let may_be_distant = awake < self.extends_until || is_unmeasured_newcomer(cx, peer);
+            if may_be_distant && !suspicion.is_extended {
                 suspicion.is_extended = true;
                 suspicion.due = awake + EXTENSION;
             } else {

@@ -366,9 +366,6 @@ impl Estimates {
         let slowest = (SLOWEST_RATE * estimate.base().as_secs_f32()) as usize;
         let shared = estimate.incoming.size().max(SHARED_INCOMING).max(slowest);
         let shared = shared.saturating_sub(requested);
-        // Handing out every scrap would make the requests ever smaller (RFC 1122, section 4.2.3.3).
-        let is_scrap = shared < estimate.incoming.size().min(SHARED_INCOMING) / 2;
-        let shared = if is_scrap { 0 } else { shared };
         // Without any sign of trouble, a path needn't wait for the others.
         let is_idle = estimate.requested == 0 && !estimate.is_congested(now);
         room.min(shared).max(if is_idle { MIN_WINDOW } else { 0 })

@@ -77,10 +77,11 @@ impl Transfer {
         matches!(self.target, Target::Value(_))
     }
 
-    /// Whether it is a value that lacks more pieces of `room` bytes than are on their way.
+    /// Whether it is a value that is coming, but in more pieces of `room` bytes than are on their
+    /// way.
     pub(super) fn needs_more_pieces(&self, room: usize) -> bool {
-        let in_flight = self.requests.in_flight();
-        matches!(&self.target, Target::Value(value) if value.needed(room) > in_flight)
+        let Target::Value(value) = &self.target else { return false };
+        !self.requests.has_failed() && value.needed(room) > self.requests.in_flight()
     }
 
     /// Acts on the last answer, storing a finished value or giving up on maps that the server can't
