@@ -159,7 +159,7 @@ impl Link {
         if !is_needed || is_paused {
             return;
         }
-        self.queue.add(item.clone(), &cx.config.limits);
+        self.queue.add(cx, item.clone());
         self.is_awaited |= urgency != Urgency::Routine;
         if let (Item::Map(owner, _), Urgency::Rare) = (item, urgency) {
             self.queue.mark_rare(owner);
@@ -399,7 +399,7 @@ impl Link {
             self.in_flight -= sent.size;
             self.is_awaited |= sent.was_awaited;
             for item in std::mem::take(&mut sent.items) {
-                self.queue.add(item, &cx.config.limits);
+                self.queue.add(cx, item);
             }
             let estimate = cx.estimate_mut(self.peer);
             estimate.timed_out(now, sent.at);

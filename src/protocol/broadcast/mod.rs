@@ -259,7 +259,7 @@ impl Broadcast {
             Item::Map(..) | Item::Shared(_) => self.maps.count_change(cx.now),
         };
         if is_quiet || self.is_cut_off() {
-            self.shortcuts.add(item.clone(), &cx.config.limits);
+            self.shortcuts.add(cx, item.clone());
             if let (Item::Map(owner, _), Urgency::Rare) = (item, urgency) {
                 self.shortcuts.mark_rare(owner);
             }

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
-use crate::protocol::state::{Members, Progress, Record, SortedMap, Table};
+use crate::protocol::state::{Members, Progress, Record, SortedMap};
 use crate::protocol::wire::{
     Digest, Packed, Packer, Rumor, SHARED_ITEM_BYTES, put_record, put_shared, put_shared_id,
     room_for_record,
@@ -56,11 +55,53 @@ pub(super) struct Queue {
     rare: Vec<PeerAddr>,
     /// The owner whose map was sent last. Owners take turns in address order.
     last: Option<PeerAddr>,
-    shared: SortedMap<Key, ()>,
-    /// The shared key that was sent last. Keys take turns too.
-    last_shared: Option<Key>,
-    /// Shared keys go before the maps in every other rumor, so that neither can starve the other.
-    is_shared_first: bool,
+    lasting: SharedKeys,
+    /// The shared keys with a TTL have a line of their own, or they would expire behind an import.
+    expiring: SharedKeys,
+    /// Counts the rumors. The kinds of changes take turns going first, so that none can starve.
+    turn: u8,
+}
+
+/// Shared keys that take turns in the order of their names.
+#[derive(Debug, Default)]
+struct SharedKeys {
+    keys: SortedMap<Key, ()>,
+    /// The key that was sent last.
+    last: Option<Key>,
+}
+
+impl SharedKeys {
+    /// The next key in line, wrapping around at the end.
+    fn next(&self) -> Option<Key> {
+        let later = self.last.as_deref().and_then(|last| self.keys.iter_after(last).next());
+        later.map(|(key, ())| key).or(self.keys.first_key()).cloned()
+    }
+
+    /// Adds keys to a batch until it is full. A record that exceeds a whole datagram is only
+    /// announced, and the receiver fetches it.
+    fn put(&mut self, cx: &Context, batch: &mut Batch) {
+        let room = cx.room();
+        let space = room.saturating_sub(batch.records.len() + batch.packer.deltas().len());
+        while let Some(key) = self.next() {
+            let before = batch.shared.len();
+            if let Some(record) = cx.table.get(&key) {
+                let size = record.encoded().len();
+                let is_wanted = size <= SMALL_RECORD || !batch.packer.is_lazy;
+                if is_wanted && SHARED_ITEM_BYTES + key.len() + size <= room {
+                    put_shared(&mut batch.shared, &key, record, cx.now);
+                } else {
+                    put_shared_id(&mut batch.shared, &key, record);
+                }
+            }
+            if batch.shared.len() > space {
+                batch.shared.truncate(before);
+                return;
+            }
+            self.keys.remove(&key);
+            self.last = Some(key.clone());
+            batch.items.push(Item::Shared(key));
+        }
+    }
 }
 
 /// The content of one rumor.
@@ -82,7 +123,7 @@ impl Batch {
 impl Queue {
     /// Whether waiting any longer would only make for more rumors.
     pub(super) fn fills_a_rumor(&self) -> bool {
-        self.shared.len() + self.maps.len() >= ANNOUNCED_PER_RUMOR
+        self.shared_keys() + self.maps.len() >= ANNOUNCED_PER_RUMOR
     }
 
     pub(super) fn has_records(&self) -> bool {
@@ -95,7 +136,11 @@ impl Queue {
     }
 
     pub(super) fn has_shared(&self) -> bool {
-        !self.shared.is_empty()
+        self.shared_keys() > 0
+    }
+
+    fn shared_keys(&self) -> usize {
+        self.lasting.keys.len() + self.expiring.keys.len()
     }
 
     /// Whether any of the queued changes are due.
@@ -115,11 +160,12 @@ impl Queue {
 
     pub(super) fn items(&self) -> impl Iterator<Item = Item> + '_ {
         let maps = self.maps.iter().map(|(owner, from)| Item::Map(*owner, *from));
-        let shared = self.shared.keys().cloned().map(Item::Shared);
+        let shared =
+            self.expiring.keys.keys().chain(self.lasting.keys.keys()).cloned().map(Item::Shared);
         self.records.iter().copied().map(Item::Record).chain(maps).chain(shared)
     }
 
-    pub(super) fn add(&mut self, item: Item, limits: &Limits) {
+    pub(super) fn add(&mut self, cx: &Context, item: Item) {
         let is_full = self.records.len() >= MAX_RECORDS;
         match item {
             Item::Record(_) if is_full => {}
@@ -133,8 +179,13 @@ impl Queue {
                 *queued_from = from.min(*queued_from);
             }
             // Any more are left to anti-entropy too.
-            Item::Shared(_) if self.shared.len() >= limits.shared_keys() => {}
-            Item::Shared(key) => self.shared.insert(key, ()),
+            Item::Shared(_) if self.shared_keys() >= cx.config.limits.shared_keys() => {}
+            Item::Shared(key) => {
+                self.skip_shared(&key);
+                let has_ttl = cx.table.has_ttl(&key);
+                let line = if has_ttl { &mut self.expiring } else { &mut self.lasting };
+                line.keys.insert(key, ());
+            }
         }
     }
 
@@ -170,7 +221,8 @@ impl Queue {
 
     /// Notes that the receiver has the latest record of a shared key.
     pub(super) fn skip_shared(&mut self, key: &str) {
-        self.shared.remove(key);
+        self.lasting.keys.remove(key);
+        self.expiring.keys.remove(key);
     }
 
     /// Takes out as many changes as fit in a rumor, records first.
@@ -178,7 +230,7 @@ impl Queue {
     /// Records are included even if they aren't due, and each brings its member's map along. Other
     /// maps are only included if they are due. If `is_lazy` is set, the changes are only announced.
     pub(super) fn take(&mut self, cx: &Context, due: Due, is_lazy: bool) -> Batch {
-        let Context { now, ref members, ref table, .. } = *cx;
+        let Context { now, ref members, .. } = *cx;
         let room = cx.room();
         let own_generation = members.own().progress().generation;
         let mut packer = Packer::for_rumors(room);
@@ -202,9 +254,9 @@ impl Queue {
         if !due.maps {
             return batch;
         }
-        self.is_shared_first = !self.is_shared_first;
-        if self.is_shared_first {
-            self.put_shared(now, table, room, &mut batch);
+        self.turn = (self.turn + 1) % 4;
+        if self.turn % 2 == 1 {
+            self.put_shared(cx, &mut batch);
         }
         let used = batch.records.len() + batch.shared.len();
         while let Some(owner) = self.next_owner() {
@@ -214,40 +266,16 @@ impl Queue {
             }
             self.last = Some(owner);
         }
-        self.put_shared(now, table, room, &mut batch);
+        self.put_shared(cx, &mut batch);
         batch
     }
 
-    /// Adds shared keys to a batch until it is full. A record that exceeds a whole datagram is only
-    /// announced, and the receiver fetches it.
-    fn put_shared(&mut self, now: Instant, table: &Table, room: usize, batch: &mut Batch) {
-        let space = room.saturating_sub(batch.records.len() + batch.packer.deltas().len());
-        while let Some(key) = self.next_shared() {
-            let before = batch.shared.len();
-            if let Some(record) = table.get(&key) {
-                let size = record.encoded().len();
-                let is_wanted = size <= SMALL_RECORD || !batch.packer.is_lazy;
-                if is_wanted && SHARED_ITEM_BYTES + key.len() + size <= room {
-                    put_shared(&mut batch.shared, &key, record, now);
-                } else {
-                    put_shared_id(&mut batch.shared, &key, record);
-                }
-            }
-            if batch.shared.len() > space {
-                batch.shared.truncate(before);
-                return;
-            }
-            self.skip_shared(&key);
-            self.last_shared = Some(key.clone());
-            batch.items.push(Item::Shared(key));
+    fn put_shared(&mut self, cx: &Context, batch: &mut Batch) {
+        let mut lines = [&mut self.expiring, &mut self.lasting];
+        lines.rotate_left(usize::from(self.turn / 2));
+        for line in lines {
+            line.put(cx, batch);
         }
-    }
-
-    /// The next shared key in line, wrapping around at the end.
-    fn next_shared(&self) -> Option<Key> {
-        let later =
-            self.last_shared.as_deref().and_then(|last| self.shared.iter_after(last).next());
-        later.map(|(key, ())| key).or(self.shared.first_key()).cloned()
     }
 
     /// The next owner in line, wrapping around at the end.
@@ -292,9 +320,10 @@ mod tests {
     #[test]
     fn full_queue_drops_a_new_member_together_with_its_map() {
         let mut queue = Queue::default();
-        for peer in Context::with_peers(600).members.alive() {
-            queue.add(Item::Record(*peer), &Limits::default());
-            queue.add(Item::Map(*peer, 0), &Limits::default());
+        let cx = Context::with_peers(600);
+        for peer in cx.members.alive() {
+            queue.add(&cx, Item::Record(*peer));
+            queue.add(&cx, Item::Map(*peer, 0));
         }
         assert_eq!(queue.maps(), MAX_RECORDS);
     }

@@ -4,6 +4,7 @@
 //! peer whose sum differs, which is anti-entropy in the pull style (Demers et al. 1987, section
 //! 1.3). That is how a newcomer gets the table, and how a partition heals.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use log::Level;
@@ -82,7 +83,7 @@ struct Running {
 pub(crate) struct Repair {
     /// At most one per peer, and one comparison of the whole table, or records would arrive twice.
     running: Vec<Running>,
-    announced: Vec<Announced>,
+    announced: VecDeque<Announced>,
     waiting: Vec<Candidate>,
     /// The peers in line for a routine comparison, oldest difference first. Agreeing with some
     /// peers says nothing about the others, which may have been across a partition.
@@ -128,7 +129,13 @@ impl Repair {
         // Any more are left to comparisons.
         let has_room = self.announced.len() < cx.config.limits.shared_keys();
         if id.is_missing_from(&cx.table, item.key) && has_room {
-            self.announced.push(Announced { key: item.key.into(), id, source: cx.source(sender) });
+            let announced = Announced { key: item.key.into(), id, source: cx.source(sender) };
+            // A renewal must arrive before the key expires.
+            if cx.table.has_ttl(item.key) {
+                self.announced.push_front(announced);
+            } else {
+                self.announced.push_back(announced);
+            }
             self.has_changed = true;
         }
     }
@@ -502,7 +509,7 @@ impl Repair {
         }
     }
 
-    /// Prepares a pull for the oldest announced record that can be fetched now, along with others
+    /// Prepares a pull for the first announced record that can be fetched now, along with others
     /// from the same peer.
     fn take_announced(&mut self, table: &Table) -> Option<Pull> {
         let mut new: Option<Pull> = None;

@@ -56,6 +56,11 @@ impl Table {
         self.rows.get(key).map(|row| &row.record)
     }
 
+    /// Whether a key has a value that will expire.
+    pub(crate) fn has_ttl(&self, key: &str) -> bool {
+        self.get(key).is_some_and(|record| record.deadline().is_some() && !record.is_tombstone())
+    }
+
     /// The sum of all record hashes. It is 0 for an empty table.
     pub fn sum(&self) -> u64 {
         self.sums.iter().fold(0, |total, sum| total.wrapping_add(*sum))

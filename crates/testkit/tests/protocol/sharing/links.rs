@@ -197,6 +197,27 @@ fn large_messages_keep_arriving_when_they_do_not_all_fit() {
 }
 
 #[test]
+fn shared_leases_are_renewed_during_an_import() {
+    for (writer, reader, size) in [(0, 5, 200), (5, 0, 20)] {
+        let sim = Sim::new(1);
+        let members = mixed_cluster(&sim, 5, 1);
+        let leases: Vec<String> = (0..50).map(|number| format!("lease/{number}")).collect();
+        for round in 0..7 {
+            for lease in &leases {
+                let options = SetOptions::new().ttl(secs(30));
+                members[writer].shared.set_with(lease, &"x".repeat(size), options).unwrap();
+            }
+            if round == 1 {
+                import(&members[writer], 6_000, 200);
+            }
+            sim.run_for(secs(10));
+            let held = members[reader].shared.list("lease/").len();
+            assert_eq!(held, 50, "writer {writer}, round {round}");
+        }
+    }
+}
+
+#[test]
 fn random_loss_does_not_throttle_a_slow_link() {
     let sim = Sim::new(1);
     put_behind_modem(&sim, 4, ms(300));
