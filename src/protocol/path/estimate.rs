@@ -383,6 +383,15 @@ impl Estimates {
         eligible.filter_map(|kept| Some((kept.estimate.current()?, kept.peer))).min().map(|it| it.1)
     }
 
+    /// The peers that are answering in much less than this round trip.
+    pub(crate) fn much_nearer_than(&self, round_trip: Duration) -> impl Iterator<Item = PeerAddr> {
+        let is_nearer = move |kept: &&Kept| {
+            let current = kept.estimate.current().filter(|_| kept.estimate.timeouts == 0);
+            current.is_some_and(|current| is_much_longer(round_trip, current))
+        };
+        self.0.iter().filter(is_nearer).map(|kept| kept.peer)
+    }
+
     /// Forgets what is out of date.
     pub(crate) fn handle_interval(&mut self, now: Instant) {
         self.0.retain(|kept| now - kept.used < KEPT_FOR);

@@ -394,7 +394,7 @@ impl Transfers {
             // Only the server that has begun to send a snapshot has the rest of it.
             let may_move =
                 !transfer.is_outpaced() || !requests.is_served_by(transfer.server.peer());
-            return servers::other(cx, &transfer.server, transfer.owner()?, requests, may_move);
+            return servers::other(cx, transfer, may_move);
         };
         let should_ask_announcer = requests.failures().is_some() || requests.has_no_more();
         if should_ask_announcer {

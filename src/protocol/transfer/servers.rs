@@ -5,7 +5,7 @@ use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, is_much_longer};
 use crate::protocol::state::{Member, Members};
-use crate::protocol::transfer::requests::Requests;
+use crate::protocol::transfer::running::Transfer;
 
 /// The member that has announced data, unless it is silent or the owner is much quicker to reach.
 pub(super) fn nearest(cx: &Context, source: Path, owner: PeerAddr) -> Path {
@@ -24,24 +24,33 @@ fn is_much_slower(cx: &Context, peer: PeerAddr, other: PeerAddr) -> bool {
 
 /// Another server for a transfer whose server is slow, busy or silent. A request that is only
 /// queued has to stay unless it `may_move`.
-pub(super) fn other(
-    cx: &mut Context,
-    server: &Path,
-    owner: PeerAddr,
-    requests: &Requests,
-    may_move: bool,
-) -> Option<Path> {
+pub(super) fn other(cx: &mut Context, transfer: &Transfer, may_move: bool) -> Option<Path> {
+    let Transfer { server, requests, .. } = transfer;
+    let owner = transfer.owner()?;
     if cx.members.is_alive(owner) && is_much_slower(cx, server.peer(), owner) {
         return Some(cx.path_to(owner));
     }
     if requests.is_queued() {
         return if may_move { random(cx, server.peer()) } else { None };
     }
+    // Other members may be fetching the same entries over the same long way. One of them that is
+    // ahead can be asked in a fraction of the time, and then the owner's turn comes again.
+    if may_move && !transfer.is_value() && server.peer() == owner && !requests.has_failed() {
+        return much_nearer(cx, owner);
+    }
     // After unanswered requests, alternate between the owner, which has everything, and random
     // members, so that the owner isn't swamped.
     requests.failures()?;
     let is_owners_turn = is_there(&cx.members, owner) && server.peer() != owner;
     if is_owners_turn { Some(cx.path_to(owner)) } else { random(cx, server.peer()) }
+}
+
+/// A random live peer that is much nearer than `owner`.
+fn much_nearer(cx: &mut Context, owner: PeerAddr) -> Option<Path> {
+    let nearer = cx.estimates.much_nearer_than(cx.estimate(owner).base());
+    let nearer: Vec<PeerAddr> = nearer.filter(|peer| cx.members.is_alive(*peer)).collect();
+    let peer = cx.rng.choice(nearer)?;
+    Some(cx.path_to(peer))
 }
 
 /// Whether an owner may answer. One that is leaving stays until its peers have its map.
