@@ -341,8 +341,10 @@ impl Server {
 
     /// Returns whether the uplink is free for a request.
     fn reserve_uplink(&mut self, cx: &Context, request: &Request) -> bool {
-        if !cx.uplink.is_saturated(cx.now) {
-            self.reservations = Reservations::default();
+        // Members that ask for the same entries all slow down before the uplink is saturated, and
+        // each then gets too small a part of it.
+        let is_scarce = cx.has_slow_link && matches!(request.wanted, Wanted::Entries { .. });
+        if !is_scarce && !cx.uplink.is_saturated(cx.now) {
             return true;
         }
         if request.has_short_answer(cx) {
