@@ -196,6 +196,22 @@ fn large_messages_keep_arriving_when_they_do_not_all_fit() {
     assert_eq!(members[2].node.stats().backlog, 0);
 }
 
+/// If they all fetched the same messages from the publisher, none would get them in time.
+#[test]
+#[ignore = "slow"]
+fn many_subscribers_share_a_distant_publishers_uplink() {
+    let sim = Sim::new(1);
+    let link = Link::UNLIMITED.with_queue(ms(500)).with_delay(ms(750));
+    sim.set_links(addr(17).into(), link.with_bytes_per_second(2 * RATE), link);
+    let members = cluster(&sim, 18);
+    let subscriptions: Vec<_> = members[..17].iter().map(|it| news(it).subscribe()).collect();
+    let published = publish_for(&sim, &news(&members[17]), 40, secs(150));
+    sim.run_for(secs(60));
+    for messages in &subscriptions {
+        assert_eq!(deliveries(messages), (published, 0));
+    }
+}
+
 #[test]
 fn shared_leases_are_renewed_during_an_import() {
     for (writer, reader, size) in [(0, 5, 200), (5, 0, 20)] {
