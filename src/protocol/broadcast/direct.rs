@@ -134,6 +134,16 @@ impl Direct {
 }
 
 impl Search {
+    /// Whether the search is under way or may have to begin, or this node is relaying.
+    pub(super) fn has_work(
+        &self,
+        cx: &Context,
+        mut neighbors: impl Iterator<Item = PeerAddr>,
+    ) -> bool {
+        let is_active = self.needed_until != Instant::ZERO || !self.relayed_to.is_empty();
+        is_active || neighbors.any(|peer| is_slow(cx, peer))
+    }
+
     /// Continues the search while at least half of the `neighbors` are slow.
     pub(super) fn handle_interval(&mut self, cx: &mut Context, neighbors: &[PeerAddr]) {
         let shortest_pause = cx.config.interval * SEARCH_INTERVALS;

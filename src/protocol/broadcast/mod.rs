@@ -121,9 +121,12 @@ impl Broadcast {
         let paths = self.links.iter().map(|link| cx.estimate(link.peer));
         let nearest = paths.filter(|path| path.current().is_some()).min_by_key(Estimate::base);
         cx.has_slow_link = nearest.is_some_and(|path| path.is_slow_link(cx.now));
-        let neighbors: Vec<PeerAddr> = self.neighbors().map(|link| link.peer).collect();
-        if let Direct::Local(search) = &mut self.direct {
-            search.handle_interval(cx, &neighbors);
+        let links = self.links.iter().filter(|link| link.role == Role::Neighbor);
+        let neighbors = links.map(|link| link.peer);
+        if let Direct::Local(search) = &mut self.direct
+            && search.has_work(cx, neighbors.clone())
+        {
+            search.handle_interval(cx, &neighbors.collect::<Vec<_>>());
             self.update_links(cx);
         }
     }

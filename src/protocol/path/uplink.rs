@@ -131,8 +131,10 @@ impl Uplink {
             // The next burst starts with a small window again (RFC 5681, section 4.1).
             self.window.limit_to(FIRST_WINDOW);
             self.base = None;
-            self.unconfirmed = 0;
-            self.drained_at = now;
+            // Rumors that aren't worth a ping one by one must still add up.
+            if std::mem::take(&mut self.unconfirmed) > 0 {
+                self.drained_at = now;
+            }
             self.pings = Vec::new();
         }
     }
@@ -236,5 +238,16 @@ mod tests {
         };
         assert_eq!([(0, 300), (1, 600), (1, 600)].map(&mut is_saturated_after), [false; 3]);
         assert_eq!([(0, 600), (0, 600)].map(&mut is_saturated_after), [false, true]);
+    }
+
+    #[test]
+    fn burst_of_small_writes_fills_the_window_of_an_idle_uplink() {
+        let mut uplink = Uplink::default();
+        let now = Instant::ZERO + Duration::from_secs(60);
+        for _ in 0..100 {
+            uplink.expire(now);
+            uplink.sent_rumor(now, PeerAddr::LOWEST, 300);
+        }
+        assert!(!uplink.has_room(now));
     }
 }
