@@ -341,9 +341,9 @@ impl Server {
 
     /// Returns whether the uplink is free for a request.
     fn reserve_uplink(&mut self, cx: &Context, request: &Request) -> bool {
-        // Members that ask for the same entries all slow down before the uplink is saturated, and
+        // Members that ask for the same map all slow down before the uplink is saturated, and
         // each then gets too small a part of it.
-        let is_scarce = cx.has_slow_link && matches!(request.wanted, Wanted::Entries { .. });
+        let is_scarce = cx.has_slow_link && matches!(request.subject(), Subject::Map(_));
         if !is_scarce && !cx.uplink.is_saturated(cx.now) {
             return true;
         }
@@ -352,7 +352,7 @@ impl Server {
         }
         let is_served = |peer| self.answers.iter().any(|(other, _)| other.path.peer() == peer);
         self.reservations.expire(cx.now, is_served);
-        self.reservations.reserve(cx.now, request.path.peer(), request.subject())
+        self.reservations.reserve(cx, request.path.peer(), request.subject())
     }
 
     /// Begins the answer to a request.
