@@ -133,7 +133,12 @@ impl Inbox {
     fn check_for_losses(&mut self, maps: &mut Maps<'_>) {
         let since = *self.listening_since.get_or_insert(maps.now());
         let has_all = |&Departure { peer, generation, version, .. }: &Departure| {
+            // A count that is only held back will show any gap when its turn comes.
+            let held = self.held.get(&peer).into_iter();
+            let mut later =
+                held.flat_map(|it| it.range((generation, version)..=(generation, u64::MAX)));
             counted(&self.streams, peer, generation) >= version
+                || later.any(|(_, received)| received.record.body.is_none())
         };
         let has_lost = self.losses.update(maps, since, has_all);
 
