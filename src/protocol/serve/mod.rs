@@ -352,7 +352,7 @@ impl Server {
         }
         let is_served = |peer| self.answers.iter().any(|(other, _)| other.path.peer() == peer);
         self.reservations.expire(cx.now, is_served);
-        self.reservations.reserve(cx, request.path.peer(), request.subject())
+        self.reservations.reserve(cx.now, request.path.peer(), request.subject())
     }
 
     /// Begins the answer to a request.

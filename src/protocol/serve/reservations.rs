@@ -33,14 +33,12 @@ pub(super) struct Reservations(Vec<Reservation>);
 
 impl Reservations {
     /// Reserves a subject for a member, unless another one has it. Returns whether it did.
-    ///
-    /// A first window may be too small to earn the time until the next request, so that is granted.
-    pub(super) fn reserve(&mut self, cx: &Context, peer: PeerAddr, subject: Subject) -> bool {
+    pub(super) fn reserve(&mut self, now: Instant, peer: PeerAddr, subject: Subject) -> bool {
         if let Some(reservation) = self.0.iter().find(|it| it.subject == subject) {
             return reservation.peer == peer;
         }
         self.0.truncate(MAX_KEPT - 1);
-        self.0.push(Reservation { subject, peer, until: overdue(cx, peer) });
+        self.0.push(Reservation { subject, peer, until: now });
         true
     }
 
@@ -54,12 +52,8 @@ impl Reservations {
     pub(super) fn extend(&mut self, cx: &Context, peer: PeerAddr, bytes: usize) {
         for reservation in self.0.iter_mut().filter(|reservation| reservation.peer == peer) {
             let earned = cx.uplink.sending_time(cx.now, bytes) * SMALLEST_SHARE;
-            reservation.until = (reservation.until.max(cx.now) + earned).min(overdue(cx, peer));
+            let overdue = cx.now + cx.estimate(peer).timeout(Duration::ZERO, 0);
+            reservation.until = (reservation.until.max(cx.now) + earned).min(overdue);
         }
     }
-}
-
-/// When a member's next request is overdue, if it is served now.
-fn overdue(cx: &Context, peer: PeerAddr) -> Instant {
-    cx.now + cx.estimate(peer).timeout(Duration::ZERO, 0)
 }
