@@ -133,12 +133,7 @@ impl Inbox {
     fn check_for_losses(&mut self, maps: &mut Maps<'_>) {
         let since = *self.listening_since.get_or_insert(maps.now());
         let has_all = |&Departure { peer, generation, version, .. }: &Departure| {
-            // A count that is only held back will show any gap when its turn comes.
-            let held = self.held.get(&peer).into_iter();
-            let mut later =
-                held.flat_map(|it| it.range((generation, version)..=(generation, u64::MAX)));
             counted(&self.streams, peer, generation) >= version
-                || later.any(|(_, received)| received.record.body.is_none())
         };
         let has_lost = self.losses.update(maps, since, has_all);
 
@@ -169,6 +164,7 @@ impl Inbox {
         };
         let Some(record) = record else { return };
         let place = (generation_of(maps, sender), entry.version);
+        self.losses.note_arrival(maps.now(), sender, place.0);
         self.prune(maps.now());
         let position = self.streams.entry((sender, record.stream)).or_default();
         position.ends = maps.now() + COUNT_TTL * 2;

@@ -34,9 +34,18 @@ pub(super) struct Losses {
 struct Doubt {
     departure: Departure,
     since: Instant,
+    /// When the last of the member's messages arrived, or `since` if that is later.
+    last_arrival: Instant,
 }
 
 impl Losses {
+    /// Notes that a message has arrived. If its sender has departed, more may follow.
+    pub(super) fn note_arrival(&mut self, now: Instant, sender: PeerAddr, generation: u64) {
+        if let Some(doubt) = self.doubts.get_mut(&(sender, generation)) {
+            doubt.last_arrival = now;
+        }
+    }
+
     /// Returns whether messages from after `listening_since` may have been lost. `has_all` tells
     /// whether this node has all the messages of a member that has left.
     pub(super) fn update(
@@ -56,7 +65,7 @@ impl Losses {
             });
             has_lost |= self.doubts.len() > MAX_DOUBTS;
             let patience = PATIENCE + maps.round_trip() * ROUND_TRIPS;
-            has_lost |= self.doubts.values().any(|doubt| now - doubt.since >= patience);
+            has_lost |= self.doubts.values().any(|doubt| now - doubt.last_arrival >= patience);
             questions = self.doubts.values().map(|doubt| doubt.at(now)).collect();
         }
         if has_lost {
@@ -86,7 +95,7 @@ impl Losses {
             if is_old || !departure.has_published() {
                 self.doubts.remove(&key);
             } else {
-                self.doubts.insert(key, Doubt { departure, since: now });
+                self.doubts.insert(key, Doubt { departure, since: now, last_arrival: now });
                 added.push(departure);
             }
         }
