@@ -10,7 +10,7 @@ use crate::protocol::layer::Maps;
 use crate::protocol::wire::Departure;
 use crate::protocol::witness::is_refuted;
 
-/// How long to wait for a departed member's last messages, or for word that it left gracefully.
+/// How long to wait for a departed member's next message, or for word that it left gracefully.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The round trips to wait on top of that, because the messages may have to be fetched.
 const ROUND_TRIPS: u32 = 4;

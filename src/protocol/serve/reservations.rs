@@ -1,5 +1,5 @@
-//! A saturated uplink serves the same data to only one member at a time. The others are turned
-//! away, and ask somebody who has it by then. A few entries are served to anyone.
+//! A slow or saturated uplink serves the same data to only one member at a time. The others are
+//! turned away, and ask somebody who has it by then. A few entries are served to anyone.
 
 use std::time::Duration;
 

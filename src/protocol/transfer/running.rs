@@ -77,8 +77,8 @@ impl Transfer {
         matches!(self.target, Target::Value(_))
     }
 
-    /// Whether it is a value that is coming, but in more pieces of `room` bytes than are on their
-    /// way.
+    /// Whether it is a value that lacks more pieces of `room` bytes than are on their way. One
+    /// whose last request failed doesn't count, because nobody may have it.
     pub(super) fn needs_more_pieces(&self, room: usize) -> bool {
         let Target::Value(value) = &self.target else { return false };
         !self.requests.has_failed() && value.needed(room) > self.requests.in_flight()

@@ -22,8 +22,8 @@ fn is_much_slower(cx: &Context, peer: PeerAddr, other: PeerAddr) -> bool {
     is_in_order && is_much_longer(cx.estimate(peer).round_trip(), other.round_trip())
 }
 
-/// Another server for a transfer whose server is slow, busy or silent. A request that is only
-/// queued has to stay unless it `may_move`.
+/// Another server for a transfer whose server is slow, distant, busy or silent. Unless it
+/// `may_move`, it stays with a server that is only busy or distant.
 pub(super) fn other(cx: &mut Context, transfer: &Transfer, may_move: bool) -> Option<Path> {
     let Transfer { server, requests, .. } = transfer;
     let owner = transfer.owner()?;
