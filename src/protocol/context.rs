@@ -121,7 +121,7 @@ pub(crate) struct Context {
     pub(crate) headway: Option<Headway>,
     pub(crate) estimates: Estimates,
     pub(crate) uplink: Uplink,
-    /// Whether even the path to the nearest peer has had a long queue lately.
+    /// Whether even the path to the nearest peer has proved too slow lately.
     pub(crate) has_slow_link: bool,
     /// Until this time, the answers to this node's requests count as filling its downlink.
     pub(crate) downlink_full_until: Instant,

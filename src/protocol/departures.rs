@@ -52,6 +52,8 @@ struct Kept {
     changed: Instant,
     /// When it last changed, or a peer passed it on.
     mentioned: Instant,
+    /// When it last changed, or a peer offered one of the member's large messages.
+    offered: Instant,
     revision: u64,
 }
 
@@ -110,6 +112,19 @@ impl Departures {
         if member.state() != MemberState::Alive {
             self.merge(now, describe(now, peer, member, member.state()));
         }
+    }
+
+    /// Notes that a peer has one of a departed member's large messages, which this node lacks.
+    pub(super) fn note_offer(&mut self, now: Instant, peer: PeerAddr, generation: u64) {
+        if let Some(index) = self.position(peer, generation) {
+            self.kept[index].offered = now;
+        }
+    }
+
+    /// Whether that has happened after `time`.
+    pub(crate) fn has_offer_since(&self, time: Instant, departure: &Departure) -> bool {
+        let index = self.position(departure.peer, departure.generation);
+        index.is_some_and(|index| self.kept[index].offered > time)
     }
 
     /// Takes in what a peer says about a departure. Returns a correction if this node knows more.
@@ -196,6 +211,7 @@ impl Departures {
             departure,
             changed: now,
             mentioned: now,
+            offered: now,
             revision: self.revision,
         });
         departure

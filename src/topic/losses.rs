@@ -65,7 +65,10 @@ impl Losses {
             });
             has_lost |= self.doubts.len() > MAX_DOUBTS;
             let patience = PATIENCE + maps.round_trip() * ROUND_TRIPS;
-            has_lost |= self.doubts.values().any(|doubt| now - doubt.last_arrival >= patience);
+            has_lost |= self.doubts.values().any(|doubt| {
+                now - doubt.last_arrival >= patience
+                    && !maps.departures().has_offer_since(now - patience, &doubt.departure)
+            });
             questions = self.doubts.values().map(|doubt| doubt.at(now)).collect();
         }
         if has_lost {

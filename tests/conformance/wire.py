@@ -20,7 +20,7 @@ Rumor = namedtuple("Rumor", "id flags acks records deltas shared", defaults=[b""
 Records = namedtuple("Records", "records")
 Compare = namedtuple("Compare", "id start parts table_sum", defaults=[0])
 Digests = namedtuple("Digests", "id datagrams size pace flags digests")
-Deltas = namedtuple("Deltas", "id sequence end deltas")
+Deltas = namedtuple("Deltas", "id sequence end deltas referral", defaults=[b""])
 Fetch = namedtuple(
     "Fetch", "id datagrams size pace owner generation key value_size value_hash after ranges"
 )

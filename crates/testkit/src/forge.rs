@@ -79,7 +79,7 @@ impl Forger<'_> {
 
     /// A delta with the request id 0, which `Net::hand` replaces.
     pub fn delta(&self, deltas: &[u8]) -> Vec<u8> {
-        self.encode(&Message::Delta(DeltaMessage { fragment: whole(0), deltas }))
+        self.encode(&Message::Delta(DeltaMessage { fragment: whole(0), deltas, referral: None }))
     }
 
     pub fn digest(&self, request_id: u32, datagrams: u16, digests: &[Digest]) -> Vec<u8> {

@@ -308,7 +308,11 @@ impl Liar {
         let mut deltas = Vec::new();
         put_delta(&mut deltas, None, about.peer, &delta, &entries, START_MS);
         let message = if self.rng.bool() {
-            Message::Delta(DeltaMessage { fragment: self.fragment(request_id), deltas: &deltas })
+            Message::Delta(DeltaMessage {
+                fragment: self.fragment(request_id),
+                deltas: &deltas,
+                referral: self.random_member().map(|record| record.peer),
+            })
         } else {
             Message::Rumor(Rumor { deltas: &deltas, ..Rumor::default() })
         };

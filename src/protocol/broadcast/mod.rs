@@ -29,7 +29,7 @@ use crate::member::{MemberState, PeerAddr};
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Urgency};
 use crate::protocol::output::Output;
-use crate::protocol::path::{Estimate, Sender};
+use crate::protocol::path::Sender;
 use crate::protocol::ring::Ring;
 use crate::protocol::state::Members;
 use crate::protocol::wire::{Deltas, Message, Ping, Rumor, put_ack};
@@ -118,9 +118,7 @@ impl Broadcast {
     /// Judges this node's link, and looks for members on the local network if the neighbors are
     /// slow.
     pub(super) fn handle_interval(&mut self, cx: &mut Context) {
-        let paths = self.links.iter().map(|link| cx.estimate(link.peer));
-        let nearest = paths.filter(|path| path.current().is_some()).min_by_key(Estimate::base);
-        cx.has_slow_link = nearest.is_some_and(|path| path.is_slow_link(cx.now));
+        cx.has_slow_link = self.has_slow_link(cx);
         let links = self.links.iter().filter(|link| link.role == Role::Neighbor);
         let neighbors = links.map(|link| link.peer);
         if let Direct::Local(search) = &mut self.direct
@@ -129,6 +127,17 @@ impl Broadcast {
             search.handle_interval(cx, &neighbors.collect::<Vec<_>>());
             self.update_links(cx);
         }
+    }
+
+    /// Whether even the nearest peer is remote, and its path has had a long queue lately or doesn't
+    /// carry this node's changes in time.
+    fn has_slow_link(&self, cx: &Context) -> bool {
+        let measured = self.links.iter().filter(|link| cx.estimate(link.peer).current().is_some());
+        let Some(nearest) = measured.min_by_key(|link| cx.estimate(link.peer).base()) else {
+            return false;
+        };
+        let path = cx.estimate(nearest.peer);
+        path.is_remote() && (path.was_congested(cx.now) || nearest.lag(cx.now).is_behind_receiver)
     }
 
     /// Pings the nearest peers, if it is time to find out what has left this node's uplink.
@@ -395,7 +404,7 @@ impl Broadcast {
     }
 
     /// Sends everything that is due. `lag` tells how this node is keeping up with each peer.
-    pub(super) fn flush(&mut self, cx: &mut Context, lag: &dyn Fn(PeerAddr) -> Lag) {
+    pub(super) fn flush(&mut self, cx: &mut Context, lag: &dyn Fn(&Context, PeerAddr) -> Lag) {
         let now = cx.now;
         for link in &mut self.links {
             link.handle_deadline(cx);
@@ -406,20 +415,17 @@ impl Broadcast {
             self.note_backlogs(now);
         }
         for link in &mut self.links {
-            link.send_acks(cx, lag(link.peer));
+            link.send_acks(cx, lag(cx, link.peer));
         }
         if let Some(leave) = &mut self.leave {
             leave.announce(cx, now + self.period, &mut self.ids);
         }
         cx.is_ahead_of_neighbors = self.all_links(|link| link.lag(now).is_behind_receiver);
-        if lag(cx.me()).is_behind || self.retry_after(now).is_some() {
-            self.warn_of_overload(now, &mut cx.out);
-        }
     }
 
     /// Sends every change that is due, first over the links and then to random members. Map changes
     /// also have to stay within the send budget.
-    fn send_batches(&mut self, cx: &mut Context, lag: &dyn Fn(PeerAddr) -> Lag) {
+    fn send_batches(&mut self, cx: &mut Context, lag: &dyn Fn(&Context, PeerAddr) -> Lag) {
         let now = cx.now;
         // Sending moves the pacers on, so this is decided first.
         let are_records_due = self.is_in_a_hurry || now >= self.records.next();
@@ -443,7 +449,7 @@ impl Broadcast {
             }
             self.advance_pacers(now, link.queue.contents(due), &mut cx.rng);
             let link = &mut self.links[index];
-            let size = link.send(cx, &mut self.ids, due, lag(link.peer));
+            let size = link.send(cx, &mut self.ids, due, lag(cx, link.peer));
             if link.waits_for_uplink(cx) {
                 cx.uplink.sent_rumor(now, link.peer, size);
             }
@@ -499,7 +505,7 @@ impl Broadcast {
         }
     }
 
-    fn warn_of_overload(&mut self, now: Instant, out: &mut Output) {
+    pub(super) fn warn_of_overload(&mut self, now: Instant, out: &mut Output) {
         if self.warnings.allows_once_a_minute(now) {
             let text = "overloaded: keys are changing faster than this node can fetch the changes \
                         or pass them on, so updates arrive late and intermediate values are \
@@ -548,7 +554,7 @@ mod tests {
         }
         let item = Item::Record(cx.me());
         broadcast.add_record(cx, cx.me());
-        broadcast.flush(cx, &|_| Lag::default());
+        broadcast.flush(cx, &|_, _| Lag::default());
         let old = broadcast.links[0].peer;
         membership::report(cx, old, MemberState::Failed, None);
         broadcast.state_changed(cx, old);

@@ -62,7 +62,7 @@ impl Core {
             shared_tombstones: self.table().tombstones(),
             backlog: backlogs.into_iter().max().unwrap_or(0),
             save_failing: self.saver().is_some_and(|saver| saver.is_failing(self.cx.now)),
-            overloaded: self.broadcast.retry_after(self.cx.now).is_some() || self.is_behind(),
+            overloaded: self.is_overloaded(),
             isolated: self.is_isolated(),
             ..self.cx.stats
         }

@@ -670,11 +670,16 @@ impl Core {
         if !self.clock.is_resuming() {
             self.observers.probe_doubted(self.cx.awake, &self.cx.members);
         }
-        let is_behind = self.is_behind();
+        let is_serving_late = self.server.retry_after(now).is_some();
         let sent = self.cx.stats.bytes_sent;
-        let lag =
-            |peer| Lag { is_behind, is_behind_receiver: self.transfers.is_behind_on(now, peer) };
+        let lag = |cx: &Context, peer| Lag {
+            is_behind: is_serving_late || self.transfers.is_behind_for(cx, peer),
+            is_behind_receiver: self.transfers.is_behind_on(now, peer),
+        };
         self.broadcast.flush(&mut self.cx, &lag);
+        if self.is_overloaded() {
+            self.broadcast.warn_of_overload(now, &mut self.cx.out);
+        }
         self.server.count_rumors(&self.cx, self.cx.stats.bytes_sent - sent);
         self.broadcast.check_uplink(&mut self.cx);
         if !self.has_left() {
@@ -684,9 +689,9 @@ impl Core {
         std::mem::swap(&mut self.cx.out, out);
     }
 
-    /// Whether changes are being made faster than this node can fetch or serve them.
-    fn is_behind(&self) -> bool {
-        self.transfers.is_behind(self.cx.now) || self.server.retry_after(self.cx.now).is_some()
+    /// Whether changes are being made faster than this node can fetch, serve or forward them.
+    fn is_overloaded(&self) -> bool {
+        self.transfers.is_behind(self.cx.now) || self.check_not_overloaded(self.cx.now).is_err()
     }
 }
 

@@ -190,9 +190,9 @@ impl Estimate {
         self.base() > LOCAL_ROUND_TRIP
     }
 
-    /// Whether it does, and has been congested within the last few minutes.
-    pub(crate) fn is_slow_link(&self, now: Instant) -> bool {
-        self.is_remote() && self.is_congested(now - KEPT_FOR)
+    /// Whether the path has been congested within the last few minutes.
+    pub(crate) fn was_congested(&self, now: Instant) -> bool {
+        self.is_congested(now - KEPT_FOR)
     }
 
     /// How much later than usual a datagram has to be to count as lost.

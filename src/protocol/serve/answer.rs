@@ -158,7 +158,7 @@ impl Datagrams {
     /// Sends deltas in one datagram. Set `is_complete` if there is nothing more to send.
     fn send_deltas(&mut self, cx: &mut Context, deltas: &[u8], is_complete: bool) {
         let fragment = self.next_fragment(is_complete);
-        cx.send(&self.path, &Message::Delta(DeltaMessage { fragment, deltas }));
+        cx.send(&self.path, &Message::Delta(DeltaMessage { fragment, deltas, referral: None }));
     }
 
     /// Splits deltas across several datagrams. If the answer has too few left, it ends there

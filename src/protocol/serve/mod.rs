@@ -74,36 +74,21 @@ struct ServedValue {
     entry: Entry,
 }
 
-/// A group of queued requests. The groups are served round-robin, in the order of this type.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Turn {
-    owner: Option<PeerAddr>,
-    is_value: bool,
-    is_transient: bool,
-}
-
 impl Request {
     /// Requests take turns by owner, and within that by kind, so that neither a write loop nor its
     /// large values can crowd out other changes.
-    fn turn(&self) -> Turn {
+    fn subject(&self) -> Subject {
         match &self.wanted {
             Wanted::Entries { digests, omits_transient, .. } => {
-                let owner = digests.first().map(|digest| digest.owner);
-                Turn { owner, is_value: false, is_transient: !omits_transient }
+                let owner = digests.first().map_or(PeerAddr::LOWEST, |digest| digest.owner);
+                Subject::Map { owner, is_value: false, is_transient: !omits_transient }
             }
-            Wanted::Value(WantedValue { name, .. }) => Turn {
-                owner: Some(name.owner),
+            Wanted::Value(WantedValue { name, .. }) => Subject::Map {
+                owner: name.owner,
                 is_value: true,
                 is_transient: is_transient(&name.key),
             },
-            Wanted::Page { .. } => Turn { is_value: true, ..Turn::default() },
-        }
-    }
-
-    fn subject(&self) -> Subject {
-        match self.turn().owner {
-            Some(owner) => Subject::Map(owner),
-            None => Subject::SharedKeys { is_urgent: self.limit.is_exempt },
+            Wanted::Page { .. } => Subject::SharedKeys { is_urgent: self.limit.is_exempt },
         }
     }
 
@@ -151,7 +136,7 @@ pub(crate) struct Server {
     budget: Budget,
     /// Requests waiting for the send budget, oldest first.
     queued: VecDeque<Request>,
-    last_turn: Turn,
+    last_turn: Option<Subject>,
     /// The answers that are under way, in the order of their next turns.
     answers: VecDeque<(Request, Answer)>,
     overloaded_until: Instant,
@@ -297,22 +282,22 @@ impl Server {
 
     /// Takes the oldest request of the next turn out of the queue.
     fn take_next(&mut self) -> Option<Request> {
-        let turns = self.queued.iter().map(Request::turn).enumerate();
-        let later_turns = turns.clone().filter(|(_, turn)| *turn > self.last_turn);
+        let turns = self.queued.iter().map(Request::subject).enumerate();
+        let later_turns = turns.clone().filter(|(_, turn)| Some(*turn) > self.last_turn);
         let (index, turn) = match later_turns.min_by_key(|(_, turn)| *turn) {
             Some(next) => next,
             // The round is over, so the next one begins.
             None => turns.min_by_key(|(_, turn)| *turn)?,
         };
-        self.last_turn = turn;
+        self.last_turn = Some(turn);
         self.queued.remove(index)
     }
 
     /// Answers a request now, or tells the sender that it has to wait for the uplink or the send
     /// budget.
     fn accept(&mut self, cx: &mut Context, request: Request) {
-        if !self.reserve_uplink(cx, &request) {
-            return send_queued(cx, &request.path, request.id);
+        if let Err(holder) = self.reserve_uplink(cx, &request) {
+            return send_queued(cx, &request.path, request.id, Some(holder));
         }
         let earlier = self.queued.iter().position(|other| request.repeats(other));
         if request.limit.is_exempt {
@@ -324,7 +309,7 @@ impl Server {
         }
         let Request { path, id, .. } = request;
         // A turn that has few requests finds room even when a write loop has filled the queue.
-        let same_turn = self.queued.iter().filter(|other| other.turn() == request.turn()).count();
+        let same_turn = self.queued.iter().filter(|it| it.subject() == request.subject()).count();
         let is_full = self.queued.len() + same_turn >= MAX_QUEUED;
         match earlier {
             Some(index) => self.queued[index] = request,
@@ -335,20 +320,20 @@ impl Server {
         self.begin_queued(cx);
         if !self.queued.is_empty() {
             self.overloaded_until = cx.now + OVERLOADED_FOR;
-            send_queued(cx, &path, id);
+            send_queued(cx, &path, id, None);
         }
     }
 
-    /// Returns whether the uplink is free for a request.
-    fn reserve_uplink(&mut self, cx: &Context, request: &Request) -> bool {
+    /// Fails with the member that is getting the same data, if the uplink can't serve both.
+    fn reserve_uplink(&mut self, cx: &Context, request: &Request) -> Result<(), PeerAddr> {
         // Members that ask for the same map all slow down before the uplink is saturated, and
         // each then gets too small a part of it.
-        let is_scarce = cx.has_slow_link && matches!(request.subject(), Subject::Map(_));
+        let is_scarce = cx.has_slow_link && matches!(request.subject(), Subject::Map { .. });
         if !is_scarce && !cx.uplink.is_saturated(cx.now) {
-            return true;
+            return Ok(());
         }
         if request.has_short_answer(cx) {
-            return true;
+            return Ok(());
         }
         let is_served = |peer| self.answers.iter().any(|(other, _)| other.path.peer() == peer);
         self.reservations.expire(cx.now, is_served);
@@ -454,9 +439,9 @@ fn within_budget(limit: AnswerLimit, available: usize) -> AnswerLimit {
     AnswerLimit { datagrams: limit.datagrams.min(affordable), ..limit }
 }
 
-fn send_queued(cx: &mut Context, path: &Path, id: u32) {
+fn send_queued(cx: &mut Context, path: &Path, id: u32, referral: Option<PeerAddr>) {
     let fragment = Fragment { id, sequence: 0, end: End::Queued };
-    cx.send(path, &Message::Delta(DeltaMessage { fragment, deltas: &[] }));
+    cx.send(path, &Message::Delta(DeltaMessage { fragment, deltas: &[], referral }));
 }
 
 fn send_no_value(cx: &mut Context, request: &Request, value: ValueId, end: End) {

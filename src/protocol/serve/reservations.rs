@@ -1,5 +1,5 @@
 //! A slow or saturated uplink serves the same data to only one member at a time. The others are
-//! turned away, and ask somebody who has it by then. A few entries are served to anyone.
+//! referred to that member. A few entries are served to anyone.
 
 use std::time::Duration;
 
@@ -9,16 +9,15 @@ use crate::protocol::context::Context;
 use crate::protocol::serve::kept::MAX_KEPT;
 
 /// A member keeps its reservations while it uses one part in this many of the uplink.
-const SMALLEST_SHARE: u32 = 4;
+const SMALLEST_SHARE: u32 = 8;
 
-/// What a request is about.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What a request is about. Subjects take turns in the order of this type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
-    Map(PeerAddr),
     /// A newcomer that fetches the whole table doesn't pass it on, so it has a turn of its own.
-    SharedKeys {
-        is_urgent: bool,
-    },
+    SharedKeys { is_urgent: bool },
+    /// The entries of a map, or its large values.
+    Map { owner: PeerAddr, is_value: bool, is_transient: bool },
 }
 
 #[derive(Debug)]
@@ -32,14 +31,19 @@ struct Reservation {
 pub(super) struct Reservations(Vec<Reservation>);
 
 impl Reservations {
-    /// Reserves a subject for a member, unless another one has it. Returns whether it did.
-    pub(super) fn reserve(&mut self, now: Instant, peer: PeerAddr, subject: Subject) -> bool {
+    /// Reserves a subject for a member, or fails with the member that has it.
+    pub(super) fn reserve(
+        &mut self,
+        now: Instant,
+        peer: PeerAddr,
+        subject: Subject,
+    ) -> Result<(), PeerAddr> {
         if let Some(reservation) = self.0.iter().find(|it| it.subject == subject) {
-            return reservation.peer == peer;
+            return if reservation.peer == peer { Ok(()) } else { Err(reservation.peer) };
         }
         self.0.truncate(MAX_KEPT - 1);
         self.0.push(Reservation { subject, peer, until: now });
-        true
+        Ok(())
     }
 
     /// Ends the reservations that have run out, unless their member `is_served` right now.

@@ -103,6 +103,15 @@ impl EntriesTransfer {
         }
     }
 
+    /// Asks for any lasting entries. There are rarely many, so the first request leaves the window
+    /// to the transfer that this one overtakes.
+    pub(super) fn overtaking(owners: Vec<PeerAddr>) -> Self {
+        let wanted = |owner| Wanted { owner, announced: u64::MAX, goal: 0, first: None };
+        let wanted = owners.into_iter().map(wanted).collect();
+        let is_recent = false;
+        EntriesTransfer { wanted, ..EntriesTransfer::new(Vec::new(), Scope::Lasting, is_recent) }
+    }
+
     pub(super) fn owners(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         self.wanted.iter().map(|wanted| wanted.owner)
     }

@@ -39,21 +39,31 @@ pub(super) struct MissingValues {
     pub(super) since: Option<Instant>,
 }
 
+/// The kinds of values that may begin. A value waits only behind those of its own kind.
+#[derive(Clone, Copy)]
+pub(super) struct Kinds {
+    pub(super) transient: bool,
+    pub(super) lasting: bool,
+}
+
 impl MissingValues {
     /// Chooses the next value to fetch. Transient values go first, oldest first, unless they would
     /// expire before their `arrival`.
     pub(super) fn next<'a>(
         &mut self,
         map: &'a Map,
+        kinds: Kinds,
         arrival: &dyn Fn(&Awaited) -> Instant,
         is_running: &dyn Fn(&Key) -> bool,
     ) -> Option<(&'a Key, &'a Awaited)> {
-        let transient = map.awaited_transient(Instant::ZERO).filter(|(key, awaited)| {
+        let transient = map.awaited_transient(Instant::ZERO).take_while(|_| kinds.transient);
+        let transient = transient.filter(|(key, awaited)| {
             awaited.entry.deadline > Some(arrival(awaited)) && !is_running(key)
         });
         let oldest = transient.min_by_key(|(_, awaited)| awaited.entry.version);
         let is_lasting = |(key, _): &(&Key, _)| !is_transient(key) && !is_running(key);
-        let lasting = || map.awaited_after(&self.last).find(is_lasting);
+        let lasting =
+            || map.awaited_after(&self.last).take_while(|_| kinds.lasting).find(is_lasting);
         let (key, awaited) =
             oldest.filter(|_| self.lead < TRANSIENT_LEAD).or_else(lasting).or(oldest)?;
         if is_transient(key) {

@@ -22,7 +22,7 @@ use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::{Awaited, Member, Members, Progress};
+use crate::protocol::state::{Awaited, Member, Members, Progress, is_transient};
 use crate::protocol::wire::{
     AnswerLimit, DIGEST_BYTES, DeltaMessage, End, Piece, UPDATE_DATAGRAMS,
 };
@@ -32,7 +32,7 @@ use crate::value::Key;
 pub(super) use assembly::Assembly;
 use entries::{EntriesTransfer, Scope};
 use helpers::Helpers;
-use missing::{MissingEntries, MissingValues};
+use missing::{Kinds, MissingEntries, MissingValues};
 pub(super) use requests::Requests;
 use running::{Share, Step, Target, Transfer};
 pub(super) use value::Name;
@@ -40,7 +40,7 @@ use value::ValueTransfer;
 
 /// The maximum number of concurrent transfers of each kind.
 const MAX_TRANSFERS: usize = 64;
-/// Once this many values need further requests, more of them would only divide the same rate.
+/// Once this many owners' values need further requests, more of them would only divide the same rate.
 const MAX_UNFINISHED: usize = 8;
 /// The transfer of a value begins once this many more datagrams may be in flight.
 const ROOM_TO_BEGIN: usize = 2;
@@ -60,6 +60,8 @@ pub(super) struct Transfers {
     /// Whether anything has happened that may allow a new transfer to start.
     has_changed: bool,
     behind_until: Instant,
+    /// The same, leaving out the maps of remote owners.
+    behind_locally_until: Instant,
     /// When a pause or a silent server last held up the transfers, which is not overload.
     interrupted: Instant,
     /// `Some` while this node is joining.
@@ -89,8 +91,11 @@ impl Transfers {
         self.has_changed = true;
     }
 
-    /// Fetches a map's large values from `source`.
+    /// Fetches a map's large values from `source`, unless the owner is already sending some.
     pub(super) fn fetch_values(&mut self, now: Instant, owner: PeerAddr, source: Path) {
+        // An owner may serve only one member at a time, so `source` could be waiting for this node.
+        let from_owner = self.running.iter().find(|it| it.is_getting_value_from(owner));
+        let source = from_owner.map_or(source, |transfer| transfer.server);
         let new = || MissingValues { source, last: "".into(), lead: 0, since: None };
         let missing = self.values.entry(owner).or_insert_with(new);
         missing.source = source;
@@ -139,7 +144,14 @@ impl Transfers {
         now < self.behind_until
     }
 
-    /// Whether that includes data from this owner's map.
+    /// Whether it would help if this peer sent less. A peer on the local network has no part in
+    /// the delay of a remote owner's data.
+    pub(super) fn is_behind_for(&self, cx: &Context, peer: PeerAddr) -> bool {
+        self.is_behind(cx.now)
+            && (cx.now < self.behind_locally_until || cx.estimate(peer).is_remote())
+    }
+
+    /// Whether the late data includes some from this owner's map.
     pub(super) fn is_behind_on(&self, now: Instant, owner: PeerAddr) -> bool {
         let is_late = |transfer: &Transfer| now - transfer.since > BEHIND_AFTER * 3;
         self.is_behind(now)
@@ -185,6 +197,9 @@ impl Transfers {
         let index = self.find(fragment.id)?;
         if fragment.end == End::Queued {
             self.running[index].requests.queued(cx, fragment.id);
+            self.running[index].referral = message.referral;
+            self.note_lateness(cx, index);
+            self.running[index].note_offer(cx);
             return Ok(());
         }
         self.note_lateness(cx, index);
@@ -215,6 +230,7 @@ impl Transfers {
             return Ok(());
         }
         self.note_lateness(cx, index);
+        self.running[index].note_offer(cx);
         let Transfer { target, server, requests, .. } = &mut self.running[index];
         let is_useful = match target {
             Target::Entries(entries) => entries.put_piece(cx, server, piece, sender.generation)?,
@@ -252,14 +268,20 @@ impl Transfers {
         index.ok_or(Refusal::Unsolicited)
     }
 
-    /// Marks this node as behind if the data that is arriving for a transfer is long overdue.
+    /// Marks this node as behind if a server is answering, but the data is long overdue.
     fn note_lateness(&mut self, cx: &Context, index: usize) {
         let transfer = &self.running[index];
         let round_trip = cx.estimate(transfer.server.peer()).base();
         let waited = cx.now - transfer.since.max(self.interrupted);
         if waited > BEHIND_AFTER + round_trip * 4 && !self.is_part_of_join(&cx.members, transfer) {
-            // The next answer may take a round trip.
-            self.behind_until = cx.now + BEHIND_AFTER / 2 + round_trip;
+            // This lasts until the next answer, or the neighbors would send useless changes again.
+            let next_request =
+                transfer.requests.deadline().filter(|_| transfer.requests.is_queued());
+            let until = next_request.unwrap_or(cx.now) + round_trip + BEHIND_AFTER / 2;
+            self.behind_until = self.behind_until.max(until);
+            if transfer.owner().is_some_and(|owner| !cx.estimate(owner).is_remote()) {
+                self.behind_locally_until = self.behind_locally_until.max(until);
+            }
         }
     }
 
@@ -348,7 +370,12 @@ impl Transfers {
         if let Some(server) = server.or_else(|| self.next_server(cx, &mut transfer)) {
             transfer.server = server;
         }
+        // Only a whole value can be read or passed on, so an owner's values share one turn, and the
+        // one that is arriving goes first.
+        let shares_turn = |other: &mut Transfer| other.waits_behind(&transfer);
+        let followers: Vec<Transfer> = self.running.extract_if(.., shares_turn).collect();
         self.running.push(transfer);
+        self.running.extend(followers);
     }
 
     /// Adds a second transfer for the lasting entries, if the first one is taking long. Entries
@@ -364,12 +391,13 @@ impl Transfers {
                 && cx.members.get(*owner).is_some_and(|member| member.map().has_transient())
                 && !self.is_fetching(*owner, Scope::Lasting)
         };
-        let owners: Vec<_> = entries.owners().filter(is_held_up).map(|it| (it, u64::MAX)).collect();
-        let server = transfer.server;
+        let owners: Vec<_> = entries.owners().filter(is_held_up).collect();
+        // A member that only stands in for the owner is likely to be just as far behind.
+        let is_asked = |it: &PeerAddr| cx.members.is_alive(*it) && transfer.requests.has_asked(*it);
+        let server = transfer.owner().filter(is_asked).map_or(transfer.server, |it| cx.path_to(it));
         self.running[index].overtaken = cx.now;
         if !owners.is_empty() {
-            let is_recent = false;
-            let target = Target::Entries(EntriesTransfer::new(owners, Scope::Lasting, is_recent));
+            let target = Target::Entries(EntriesTransfer::overtaking(owners));
             self.running.push(Transfer::new(target, server, cx.now));
         }
     }
@@ -377,6 +405,18 @@ impl Transfers {
     /// The server for the next request, if it should change.
     fn next_server(&mut self, cx: &mut Context, transfer: &mut Transfer) -> Option<Path> {
         let requests = &transfer.requests;
+        // Only the server that has begun to send a snapshot has the rest of it.
+        let may_move = !transfer.is_outpaced() || !requests.is_served_by(transfer.server.peer());
+        let is_reachable =
+            |it: &PeerAddr| cx.members.is_alive(*it) && !cx.estimate(*it).is_silent();
+        let referral = transfer.referral.take().filter(is_reachable);
+        if let Some(peer) = referral.filter(|_| may_move && requests.is_queued()) {
+            if let Some(missing) = transfer.name().and_then(|name| self.values.get_mut(&name.owner))
+            {
+                missing.source = cx.path_to(peer);
+            }
+            return Some(cx.path_to(peer));
+        }
         if let Some(Name { owner, .. }) = transfer.name()
             && let Some(MissingValues { source, .. }) = self.values.get(owner)
         {
@@ -391,9 +431,6 @@ impl Transfers {
             }
         }
         let Some(announcer) = transfer.announcer else {
-            // Only the server that has begun to send a snapshot has the rest of it.
-            let may_move =
-                !transfer.is_outpaced() || !requests.is_served_by(transfer.server.peer());
             return servers::other(cx, transfer, may_move);
         };
         let should_ask_announcer = requests.failures().is_some() || requests.has_no_more();
@@ -535,12 +572,18 @@ impl Transfers {
     }
 
     /// The next owner whose value may begin. On narrow paths, it is better to finish a few values
-    /// than to begin many, because only a whole value can be read or passed on.
+    /// than to begin many.
     fn next_turn(&mut self, cx: &Context) -> Option<PeerAddr> {
-        let unfinished = self.running.iter().filter(|it| it.needs_more_pieces(cx.room())).count();
+        let unfinished = self.running.iter().filter(|it| it.needs_more_pieces(cx.room()));
+        let mut owners = Vec::new();
+        for owner in unfinished.filter_map(Transfer::owner) {
+            if !owners.contains(&owner) {
+                owners.push(owner);
+            }
+        }
         let is_narrow = |it: &MissingValues| cx.estimate(it.source.peer()).is_narrow(cx.now);
         let may_begin = |owner: &PeerAddr| {
-            unfinished < MAX_UNFINISHED || !self.values.get(owner).is_some_and(is_narrow)
+            owners.len() < MAX_UNFINISHED || !self.values.get(owner).is_some_and(is_narrow)
         };
         let index = self.turns.iter().position(may_begin)?;
         self.turns.remove(index)
@@ -555,11 +598,15 @@ impl Transfers {
         let Some(missing) = self.values.get_mut(&owner) else { return };
         let running = self.running.iter().filter(|it| it.is_value() && it.owner() == Some(owner));
         // The owner gets its next turn when one of these ends. It may not fill all the slots.
-        let has_one_waiting = running.clone().any(|transfer| !transfer.requests.is_pending());
-        if has_one_waiting || in_flight(running.clone()) >= cx.config.limits.transfer_datagrams / 2
-        {
+        if in_flight(running.clone()) >= cx.config.limits.transfer_datagrams / 2 {
             return;
         }
+        let waiting = running.clone().filter(|it| !it.requests.is_pending());
+        let waiting = waiting.filter_map(Transfer::name);
+        let may_begin = Kinds {
+            transient: !waiting.clone().any(|name| is_transient(&name.key)),
+            lasting: waiting.clone().all(|name| is_transient(&name.key)),
+        };
         let is_running =
             |key: &Key| running.clone().filter_map(Transfer::name).any(|name| name.key == *key);
         let source = servers::nearest(cx, missing.source, owner);
@@ -571,8 +618,11 @@ impl Transfers {
         let arrival = |awaited: &Awaited| {
             cx.now + margin + estimate.time_for(awaited.entry.value_id().size * sharing)
         };
-        let Some((key, awaited)) = missing.next(member.map(), &arrival, &is_running) else {
-            missing.since = None;
+        let Some((key, awaited)) = missing.next(member.map(), may_begin, &arrival, &is_running)
+        else {
+            if may_begin.transient && may_begin.lasting {
+                missing.since = None;
+            }
             return;
         };
         let name = Name { owner, generation: member.generation(), key: key.clone() };

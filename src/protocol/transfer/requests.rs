@@ -495,6 +495,11 @@ impl Requests {
         self.answer.is_queued || self.answer.is_promised
     }
 
+    /// Whether the last answer has brought anything new.
+    pub(super) fn has_progressed(&self) -> bool {
+        self.answer.is_useful
+    }
+
     /// Whether the last attempt made no progress.
     pub(super) fn has_failed(&self) -> bool {
         self.attempts > 0

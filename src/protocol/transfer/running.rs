@@ -4,7 +4,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::path::Path;
-use crate::protocol::state::{Member, Members};
+use crate::protocol::state::{Member, Members, is_transient};
 use crate::protocol::transfer::entries::{EntriesTransfer, Scope};
 use crate::protocol::transfer::requests::Requests;
 use crate::protocol::transfer::servers;
@@ -40,6 +40,8 @@ pub(super) struct Transfer {
     pub(super) server: Path,
     /// The member that announced the data, as long as requests go to helpers instead.
     pub(super) announcer: Option<Path>,
+    /// The member that a busy server has said to ask instead.
+    pub(super) referral: Option<PeerAddr>,
     pub(super) requests: Requests,
     /// When the data was found to be missing.
     pub(super) since: Instant,
@@ -62,7 +64,15 @@ pub(super) enum Step {
 impl Transfer {
     pub(super) fn new(target: Target, server: Path, since: Instant) -> Self {
         let requests = Requests::default();
-        Transfer { target, server, announcer: None, requests, since, overtaken: since }
+        Transfer {
+            target,
+            server,
+            announcer: None,
+            referral: None,
+            requests,
+            since,
+            overtaken: since,
+        }
     }
 
     /// The name of the value, or `None` for a transfer of entries.
@@ -82,6 +92,31 @@ impl Transfer {
     pub(super) fn needs_more_pieces(&self, room: usize) -> bool {
         let Target::Value(value) = &self.target else { return false };
         !self.requests.has_failed() && value.needed(room) > self.requests.in_flight()
+    }
+
+    /// Whether this owner is sending one of its own values.
+    pub(super) fn is_getting_value_from(&self, owner: PeerAddr) -> bool {
+        let Transfer { server, requests, .. } = self;
+        let is_flowing =
+            requests.is_served_by(owner) && !requests.is_queued() && !requests.has_failed();
+        self.is_value() && self.owner() == Some(owner) && server.peer() == owner && is_flowing
+    }
+
+    /// Whether it is waiting for room, while a value of the same owner and kind is arriving.
+    pub(super) fn waits_behind(&self, other: &Transfer) -> bool {
+        let group = |it: &Transfer| it.name().map(|name| (name.owner, is_transient(&name.key)));
+        let is_waiting = self.is_value() && !self.requests.is_pending();
+        is_waiting && other.requests.has_progressed() && group(self) == group(other)
+    }
+
+    /// Notes that the server has the data, so a transient value wasn't lost with its owner.
+    pub(super) fn note_offer(&self, cx: &mut Context) {
+        if let Some(Name { owner, generation, key }) = self.name()
+            && is_transient(key)
+            && !cx.members.is_alive(*owner)
+        {
+            cx.departures.note_offer(cx.now, *owner, *generation);
+        }
     }
 
     /// Acts on the last answer, storing a finished value or giving up on maps that the server can't

@@ -186,6 +186,8 @@ pub struct DeltaMessage<'a> {
     pub fragment: Fragment,
     /// The entries.
     pub deltas: &'a [u8],
+    /// With [`End::Queued`], the member that is getting the same data instead.
+    pub referral: Option<PeerAddr>,
 }
 
 /// Asks for a value that is too large for a datagram.
@@ -371,9 +373,12 @@ impl<'a> Message<'a> {
                 out.put_uint(snapshot | flag(DIGEST_LASTING, message.omits_transient));
                 out.put_bin(digests);
             }
-            Message::Delta(DeltaMessage { fragment, deltas }) => {
+            Message::Delta(DeltaMessage { fragment, deltas, referral }) => {
                 fragment.put(out);
                 out.put_bin(deltas);
+                if let Some(peer) = referral {
+                    out.put_bin(&peer.to_wire());
+                }
             }
             Message::Fetch(Fetch { id, limit, owner, generation, key, value, after, ranges }) => {
                 out.put_uint(id.into());
@@ -660,7 +665,14 @@ impl<'a> DeltaMessage<'a> {
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
-        Ok(DeltaMessage { fragment: Fragment::read(reader)?, deltas: reader.bin()? })
+        let fragment = Fragment::read(reader)?;
+        let deltas = reader.bin()?;
+        let address = if reader.is_empty() { &[] } else { reader.bin()? };
+        let referral = match address {
+            [] => None,
+            _ => Some(PeerAddr::from_wire(address).ok_or(Malformed)?),
+        };
+        Ok(DeltaMessage { fragment, deltas, referral })
     }
 }
 

@@ -263,7 +263,8 @@ impl<'a> Reader<'a> {
             }
             8 => {
                 self.uints(&[Role::Id, Role::Sequence, Role::End])?;
-                self.rows(Table::Deltas)
+                self.rows(Table::Deltas)?;
+                if self.rest.is_empty() { Some(()) } else { self.bytes(Role::Owner) }
             }
             9 => {
                 self.uints(&[Role::Id, Role::Credit, Role::Size, Role::Flags])?;

@@ -110,7 +110,11 @@ fn delta(forger: &Forger<'_>, request_id: u32, parts: &[(Delta, Range<u64>)]) ->
         forger.part(owner(), *delta, &entries)
     };
     let deltas: Vec<u8> = parts.iter().flat_map(part).collect();
-    forger.encode(&Message::Delta(DeltaMessage { fragment: whole(request_id), deltas: &deltas }))
+    forger.encode(&Message::Delta(DeltaMessage {
+        fragment: whole(request_id),
+        deltas: &deltas,
+        referral: None,
+    }))
 }
 
 /// Checks that a forged datagram costs about the same for both copies. The factor of 20 allows for

@@ -157,6 +157,7 @@ fn entries_of_a_restarted_peer_are_stale_until_its_map_arrives() {
         send(forger.encode(&Message::Delta(DeltaMessage {
             fragment: whole(request_id),
             deltas: &deltas,
+            referral: None,
         })));
     };
     let entry = || node.entry(forger.sender, "k");

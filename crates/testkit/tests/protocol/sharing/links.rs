@@ -173,9 +173,100 @@ fn does_slow_publisher_keep_its_lease(seed: u64) -> bool {
 
 #[test]
 #[ignore = "slow"]
-fn lease_rarely_expires_behind_an_overloaded_uplink() {
-    let expired = (0..10).filter(|seed| !does_slow_publisher_keep_its_lease(*seed)).count();
-    assert!(expired <= 2, "it has expired in {expired} of 10 runs");
+fn lease_outlasts_large_values_on_an_overloaded_uplink() {
+    for seed in 0..10 {
+        assert!(does_slow_publisher_keep_its_lease(seed), "seed {seed}");
+    }
+}
+
+/// The members on the LAN ask each other in between, but none of them has the renewal.
+#[test]
+#[ignore = "slow"]
+fn distant_publisher_that_fills_a_quarter_of_its_link_keeps_its_lease_and_loses_nothing() {
+    let sim = Sim::new(1);
+    put_behind_modem(&sim, 5, ms(1_500));
+    let members = cluster(&sim, 6);
+    let publisher = &members[5].node;
+    let messages = news(&members[0]).subscribe();
+    let topic = news(&members[5]);
+    let mut published = 0;
+    for round in 0..12 {
+        publisher.set_with("lease", "held", SetOptions::new().ttl(secs(30))).unwrap();
+        published += publish_for(&sim, &topic, 80, secs(10));
+        let has_lease = |it: &Member| it.node.get(publisher.addr(), "lease").is_some();
+        assert!(members.iter().all(has_lease), "round {round}");
+    }
+    sim.run_for(secs(60));
+    assert_eq!(deliveries(&messages), (published, 0));
+}
+
+#[test]
+fn messages_do_not_wait_for_a_slow_publishers_large_values() {
+    for size in [100, 2_000] {
+        let sim = Sim::new(1);
+        let members = mixed_cluster(&sim, 5, 1);
+        let subscriptions: Vec<_> = members.iter().map(|it| news(it).subscribe()).collect();
+        for number in 0..20 {
+            members[5].node.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+        }
+        sim.run_for(secs(5));
+        for _ in 0..10 {
+            news(&members[5]).publish(&"x".repeat(size)).unwrap();
+        }
+        sim.run_for(secs(15));
+        assert!(subscriptions.iter().all(|it| deliveries(it) == (10, 0)), "{size} bytes");
+    }
+}
+
+/// Only one member gets each message from the publisher, and the others have to find that member.
+#[test]
+#[ignore = "slow"]
+fn members_that_a_slow_publisher_turns_away_get_its_messages() {
+    for seed in 1..=4 {
+        let sim = Sim::new(seed);
+        for number in 8..16 {
+            put_behind_modem(&sim, number, ms(300));
+        }
+        let members = cluster(&sim, 16);
+        let subscriptions: Vec<_> = members.iter().map(|it| news(it).subscribe()).collect();
+        for number in 0..8 {
+            members[8].node.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+        }
+        for _ in 0..90 {
+            news(&members[8]).publish(&"x".repeat(2_000)).unwrap();
+            sim.run_for(secs(1));
+        }
+        sim.run_for(secs(40));
+        assert!(subscriptions.iter().all(|it| deliveries(it) == (90, 0)), "seed {seed}");
+    }
+}
+
+#[test]
+fn slow_members_bulk_write_does_not_hold_back_writers_on_the_lan() {
+    let sim = Sim::new(1);
+    let members = mixed_cluster(&sim, 5, 1);
+    for number in 0..20 {
+        members[5].node.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+    }
+    let is_refused = |round: &usize| {
+        sim.run_for(ms(200));
+        let cautious = SetOptions::new().unless_overloaded();
+        members[round % 5].node.set_with("gauge", round, cautious).is_err()
+    };
+    assert_eq!((0..300).filter(is_refused).count(), 0);
+}
+
+#[test]
+fn large_message_that_is_still_arriving_after_a_leave_is_not_missed() {
+    let sim = Sim::new(1);
+    let members = mixed_cluster(&sim, 8, 1);
+    let messages = news(&members[8]).subscribe();
+    for member in &members[1..7] {
+        news(member).publish(&"x".repeat(60_000)).unwrap();
+        member.node.leave(TIMEOUT).unwrap();
+    }
+    sim.run_for(secs(50));
+    assert_eq!(deliveries(&messages), (6, 0));
 }
 
 #[test]
@@ -205,7 +296,7 @@ fn many_subscribers_share_a_distant_publishers_uplink() {
     sim.set_links(addr(17).into(), link.with_bytes_per_second(2 * RATE), link);
     let members = cluster(&sim, 18);
     let subscriptions: Vec<_> = members[..17].iter().map(|it| news(it).subscribe()).collect();
-    let published = publish_for(&sim, &news(&members[17]), 40, secs(150));
+    let published = publish_for(&sim, &news(&members[17]), 50, secs(150));
     sim.run_for(secs(60));
     for messages in &subscriptions {
         assert_eq!(deliveries(messages), (published, 0));

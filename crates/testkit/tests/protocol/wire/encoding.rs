@@ -86,7 +86,9 @@ proptest! {
                 omits_transient: id % 3 == 0,
                 digests: &one,
             }),
-            Message::Delta(DeltaMessage { fragment, deltas: &one }),
+            Message::Delta(DeltaMessage {
+                fragment, deltas: &one, referral: (id % 2 == 0).then_some(peer),
+            }),
             Message::Fetch(Fetch {
                 id, limit, owner: peer, generation, key: &cluster, value, after: counter,
                 ranges: &one,

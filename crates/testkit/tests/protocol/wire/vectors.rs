@@ -138,7 +138,7 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     let progress = Progress { generation: GENERATION - 5000, max_version: 299, gc_version: 12 };
     put_digest(&mut digests, &Digest { owner: other, progress, until: 0 }, GENERATION);
     let fragment = Fragment { id: 9, sequence: 0, end: End::Complete };
-    add("delta", Message::Delta(DeltaMessage { fragment, deltas: &deltas }));
+    add("delta", Message::Delta(DeltaMessage { fragment, deltas: &deltas, referral: None }));
     let value = own_map().map().get("large").unwrap().value_id();
     let mut ranges = Vec::new();
     put_range(&mut ranges, &(1_000..2_500));
