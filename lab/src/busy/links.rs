@@ -17,7 +17,7 @@
 //! | column | |
 //! |---|---|
 //! | caught up | seconds until all members have everything from before the end of the event |
-//! | got, missed | the share of the messages that the last member got, and its notices |
+//! | got, missed | the share of the messages that the last other member got, and its notices |
 //! | p50, p99, LAN | the delay of messages in ms: at that member, and the p99 on the LAN |
 //! | lapsed | seconds for which a member lacked the publisher's key with a TTL of 30 s |
 //! | false | reports of members as failed, other than for the outage |
@@ -154,7 +154,8 @@ impl<'a> Run<'a> {
         let lan = settings.number("lan", 5) as usize;
         let mut on_the_lan: Vec<_> =
             self.members.iter().take(lan).skip(1).flat_map(|it| it.delays.clone()).collect();
-        let last = self.members.last_mut().expect("a member");
+        let is_reader = |it: &&mut Member| it.node.addr() != self.writer.addr();
+        let last = self.members.iter_mut().rfind(is_reader).expect("a member");
         let expected = last.latest.max(published) - last.first.unwrap_or(0);
         let got = last.delays.len() as f64 / expected.max(1) as f64;
         println!(

@@ -37,7 +37,8 @@ pub(super) struct Cluster<'a> {
     pub(super) links: &'a Links,
     /// The running members, by their numbers.
     pub(super) members: BTreeMap<usize, Member>,
-    /// The member with the fastest link. It is also the seed.
+    /// Usually the member with the fastest link, and otherwise the second slowest. It is also the
+    /// seed.
     pub(super) publisher: usize,
     pub(super) slowest: usize,
     /// What the publisher is publishing.
@@ -94,7 +95,7 @@ impl<'a> Cluster<'a> {
             sim: Sim::new(seed),
             links,
             members: BTreeMap::new(),
-            publisher: by_rate[by_rate.len() - 1],
+            publisher: by_rate[if seed % 4 == 1 { 1 } else { by_rate.len() - 1 }],
             slowest: by_rate[0],
             stream: Stream::default(),
             is_overloaded: false,
