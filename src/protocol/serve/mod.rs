@@ -38,6 +38,10 @@ const MAX_ANSWERS: usize = 1_024;
 const MIN_ANSWER: usize = 4;
 /// The limit on the total size of all snapshots, in full maps.
 const SNAPSHOT_MAPS: usize = 4;
+/// An uplink that holds up an answer to a remote member for this long is scarce, whatever its pings
+/// say. Like CoDel (RFC 8289), this goes by the time in the queue.
+const LONGEST_WAIT: Duration = Duration::from_secs(1);
+const SCARCE_FOR: Duration = Duration::from_secs(60);
 /// A node counts as overloaded for this long after a request had to wait for the send budget.
 const OVERLOADED_FOR: Duration = Duration::from_secs(1);
 
@@ -140,6 +144,7 @@ pub(crate) struct Server {
     /// The answers that are under way, in the order of their next turns.
     answers: VecDeque<(Request, Answer)>,
     overloaded_until: Instant,
+    scarce_until: Instant,
     reservations: Reservations,
 }
 
@@ -250,6 +255,10 @@ impl Server {
             && let Some(index) = self.answers.iter().position(|(_, answer)| answer.is_due(cx.now))
             && let Some((request, mut answer)) = self.answers.remove(index)
         {
+            let is_late = answer.next_deadline().is_some_and(|due| cx.now - due > LONGEST_WAIT);
+            if is_late && cx.estimate(request.path.peer()).is_remote() {
+                self.scarce_until = cx.now + SCARCE_FOR;
+            }
             let before = cx.stats.bytes_sent;
             answer.send(cx, &self.snapshots);
             let bytes = cx.stats.bytes_sent - before;
@@ -328,7 +337,8 @@ impl Server {
     fn reserve_uplink(&mut self, cx: &Context, request: &Request) -> Result<(), PeerAddr> {
         // Members that ask for the same map all slow down before the uplink is saturated, and
         // each then gets too small a part of it.
-        let is_scarce = cx.has_slow_link && matches!(request.subject(), Subject::Map { .. });
+        let is_slow = cx.has_slow_link || cx.now < self.scarce_until;
+        let is_scarce = is_slow && matches!(request.subject(), Subject::Map { .. });
         if !is_scarce && !cx.uplink.is_saturated(cx.now) {
             return Ok(());
         }

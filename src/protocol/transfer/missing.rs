@@ -2,11 +2,12 @@
 
 use crate::instant::Instant;
 use crate::protocol::path::Path;
-use crate::protocol::state::{Awaited, Map, Progress, is_transient};
+use crate::protocol::state::{Awaited, Map, Progress};
+use crate::protocol::transfer::value::Kind;
 use crate::value::Key;
 
-/// This many bytes of transient values may go ahead of each of their owner's other values.
-const TRANSIENT_LEAD: usize = 256 << 10;
+/// This many bytes of values with a TTL may go ahead of each of their owner's other values.
+const EXPIRING_LEAD: usize = 256 << 10;
 
 /// A map with missing entries that haven't been requested yet.
 #[derive(Clone, Copy, Debug)]
@@ -33,45 +34,37 @@ pub(super) struct MissingValues {
     pub(super) source: Path,
     /// The key that was requested last. Keys take turns too.
     pub(super) last: Key,
-    /// The bytes of transient values that have been requested since then.
+    /// The bytes of values with a TTL that have been requested since then.
     pub(super) lead: usize,
     /// When values started waiting to be requested.
     pub(super) since: Option<Instant>,
 }
 
-/// The kinds of values that may begin. A value waits only behind those of its own kind.
-#[derive(Clone, Copy)]
-pub(super) struct Kinds {
-    pub(super) transient: bool,
-    pub(super) lasting: bool,
-}
-
 impl MissingValues {
-    /// Chooses the next value to fetch. Transient values go first, oldest first, unless they would
-    /// expire before their `arrival`.
+    /// Chooses the next value to fetch among those that `may_begin`. The one that expires first
+    /// goes first.
     pub(super) fn next<'a>(
         &mut self,
         map: &'a Map,
-        kinds: Kinds,
-        arrival: &dyn Fn(&Awaited) -> Instant,
-        is_running: &dyn Fn(&Key) -> bool,
+        may_begin: &dyn Fn(&Key, &Awaited) -> bool,
     ) -> Option<(&'a Key, &'a Awaited)> {
-        let transient = map.awaited_transient(Instant::ZERO).take_while(|_| kinds.transient);
-        let transient = transient.filter(|(key, awaited)| {
-            awaited.entry.deadline > Some(arrival(awaited)) && !is_running(key)
-        });
-        let oldest = transient.min_by_key(|(_, awaited)| awaited.entry.version);
-        let is_lasting = |(key, _): &(&Key, _)| !is_transient(key) && !is_running(key);
-        let lasting =
-            || map.awaited_after(&self.last).take_while(|_| kinds.lasting).find(is_lasting);
-        let (key, awaited) =
-            oldest.filter(|_| self.lead < TRANSIENT_LEAD).or_else(lasting).or(oldest)?;
-        if is_transient(key) {
+        let expiring = map.awaited_after("").filter(|(_, it)| it.entry.deadline.is_some());
+        let expiring = expiring.filter(|(key, awaited)| may_begin(key, awaited));
+        let first = expiring.min_by_key(|(_, it)| (it.entry.deadline, it.entry.version));
+        if let Some((_, awaited)) = first
+            && self.lead < EXPIRING_LEAD
+        {
             self.lead = self.lead.saturating_add(awaited.entry.value_id().size);
-        } else {
+            return first;
+        }
+        let has_turn = |(key, awaited): &(&Key, &Awaited)| {
+            Kind::of(key, awaited) != Kind::Transient && may_begin(key, awaited)
+        };
+        let next = map.awaited_after(&self.last).find(has_turn);
+        if let Some((key, _)) = next {
             self.last = key.clone();
             self.lead = 0;
         }
-        Some((key, awaited))
+        next.or(first)
     }
 }

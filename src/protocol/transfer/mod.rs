@@ -22,7 +22,7 @@ use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::{Awaited, Member, Members, Progress, is_transient};
+use crate::protocol::state::{Awaited, Member, Members, Progress};
 use crate::protocol::wire::{
     AnswerLimit, DIGEST_BYTES, DeltaMessage, End, Piece, UPDATE_DATAGRAMS,
 };
@@ -32,11 +32,11 @@ use crate::value::Key;
 pub(super) use assembly::Assembly;
 use entries::{EntriesTransfer, Scope};
 use helpers::Helpers;
-use missing::{Kinds, MissingEntries, MissingValues};
+use missing::{MissingEntries, MissingValues};
 pub(super) use requests::Requests;
 use running::{Share, Step, Target, Transfer};
 pub(super) use value::Name;
-use value::ValueTransfer;
+use value::{Kind, ValueTransfer};
 
 /// The maximum number of concurrent transfers of each kind.
 const MAX_TRANSFERS: usize = 64;
@@ -367,13 +367,20 @@ impl Transfers {
             }
             return;
         }
+        // Values that wait in the same line follow this one. If it is arriving, they let it finish,
+        // because only a whole value can be read or passed on. If it leaves a busy or silent
+        // server, they needn't each find that out for themselves.
+        let requests = &transfer.requests;
+        let is_leading =
+            requests.has_progressed() || requests.is_queued() || requests.is_unanswered();
+        let follows = |other: &mut Transfer| is_leading && other.waits_with(&transfer);
+        let mut followers: Vec<Transfer> = self.running.extract_if(.., follows).collect();
         if let Some(server) = server.or_else(|| self.next_server(cx, &mut transfer)) {
             transfer.server = server;
+            for follower in &mut followers {
+                follower.server = server;
+            }
         }
-        // Only a whole value can be read or passed on, so an owner's values share one turn, and the
-        // one that is arriving goes first.
-        let shares_turn = |other: &mut Transfer| other.waits_behind(&transfer);
-        let followers: Vec<Transfer> = self.running.extract_if(.., shares_turn).collect();
         self.running.push(transfer);
         self.running.extend(followers);
     }
@@ -598,15 +605,9 @@ impl Transfers {
         let Some(missing) = self.values.get_mut(&owner) else { return };
         let running = self.running.iter().filter(|it| it.is_value() && it.owner() == Some(owner));
         // The owner gets its next turn when one of these ends. It may not fill all the slots.
-        if in_flight(running.clone()) >= cx.config.limits.transfer_datagrams / 2 {
-            return;
-        }
-        let waiting = running.clone().filter(|it| !it.requests.is_pending());
-        let waiting = waiting.filter_map(Transfer::name);
-        let may_begin = Kinds {
-            transient: !waiting.clone().any(|name| is_transient(&name.key)),
-            lasting: waiting.clone().all(|name| is_transient(&name.key)),
-        };
+        let is_full = in_flight(running.clone()) >= cx.config.limits.transfer_datagrams / 2;
+        let waiting = running.clone().filter(|it| is_full || !it.requests.is_pending());
+        let waiting: Vec<Kind> = waiting.filter_map(Transfer::kind).collect();
         let is_running =
             |key: &Key| running.clone().filter_map(Transfer::name).any(|name| name.key == *key);
         let source = servers::nearest(cx, missing.source, owner);
@@ -618,15 +619,21 @@ impl Transfers {
         let arrival = |awaited: &Awaited| {
             cx.now + margin + estimate.time_for(awaited.entry.value_id().size * sharing)
         };
-        let Some((key, awaited)) = missing.next(member.map(), may_begin, &arrival, &is_running)
-        else {
-            if may_begin.transient && may_begin.lasting {
+        let may_begin = |key: &Key, awaited: &Awaited| {
+            let kind = Kind::of(key, awaited);
+            let is_too_late =
+                || kind == Kind::Transient && awaited.entry.deadline <= Some(arrival(awaited));
+            !waiting.contains(&kind) && !is_too_late() && !is_running(key)
+        };
+        let Some((key, awaited)) = missing.next(member.map(), &may_begin) else {
+            if waiting.is_empty() {
                 missing.since = None;
             }
             return;
         };
         let name = Name { owner, generation: member.generation(), key: key.clone() };
-        let value = ValueTransfer::new(name, awaited.entry.value_id(), awaited.after);
+        let kind = Kind::of(key, awaited);
+        let value = ValueTransfer::new(name, kind, awaited.entry.value_id(), awaited.after);
         let since = missing.since.unwrap_or(cx.now);
         self.begin(cx, Target::Value(value), source, since);
         self.turns.push_back(owner);
@@ -667,7 +674,8 @@ mod tests {
         estimate.incoming.adapt(Flight { bytes: 1 << 20, span: Duration::ZERO }, delays);
         while transfers.free(&cx.config.limits, Share::Values) > 0 {
             let name = Name { owner, generation: 1, key: "large".into() };
-            let value = ValueTransfer::new(name, ValueId { size: 60_000, hash: 1 }, 0);
+            let value =
+                ValueTransfer::new(name, Kind::Permanent, ValueId { size: 60_000, hash: 1 }, 0);
             transfers.begin(cx, Target::Value(value), cx.path_to(owner), cx.now);
         }
         assert_eq!(

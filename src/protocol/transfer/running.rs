@@ -8,7 +8,7 @@ use crate::protocol::state::{Member, Members, is_transient};
 use crate::protocol::transfer::entries::{EntriesTransfer, Scope};
 use crate::protocol::transfer::requests::Requests;
 use crate::protocol::transfer::servers;
-use crate::protocol::transfer::value::{Name, ValueTransfer};
+use crate::protocol::transfer::value::{Kind, Name, ValueTransfer};
 
 #[derive(Debug)]
 pub(super) enum Target {
@@ -102,11 +102,16 @@ impl Transfer {
         self.is_value() && self.owner() == Some(owner) && server.peer() == owner && is_flowing
     }
 
-    /// Whether it is waiting for room, while a value of the same owner and kind is arriving.
-    pub(super) fn waits_behind(&self, other: &Transfer) -> bool {
-        let group = |it: &Transfer| it.name().map(|name| (name.owner, is_transient(&name.key)));
-        let is_waiting = self.is_value() && !self.requests.is_pending();
-        is_waiting && other.requests.has_progressed() && group(self) == group(other)
+    /// The kind of the value, or `None` for a transfer of entries.
+    pub(super) fn kind(&self) -> Option<Kind> {
+        let Target::Value(value) = &self.target else { return None };
+        Some(value.kind)
+    }
+
+    /// Whether it is waiting for room on the same path as another value of its owner and kind.
+    pub(super) fn waits_with(&self, other: &Transfer) -> bool {
+        let line = |it: &Transfer| (it.kind(), it.owner(), it.server.to);
+        self.is_value() && !self.requests.is_pending() && line(self) == line(other)
     }
 
     /// Notes that the server has the data, so a transient value wasn't lost with its owner.

@@ -8,7 +8,7 @@ use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::Path;
-use crate::protocol::state::{Awaited, Content, Entry, ValueId};
+use crate::protocol::state::{Awaited, Content, Entry, ValueId, is_transient};
 use crate::protocol::transfer::assembly::Assembly;
 use crate::protocol::wire::{AnswerLimit, Fetch, Message, Piece};
 use crate::value::{Key, Value};
@@ -21,11 +21,31 @@ pub(crate) struct Name {
     pub(crate) key: Key,
 }
 
+/// A value waits only behind its owner's values of the same kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Transient,
+    /// Any other value with a TTL.
+    Expiring,
+    Permanent,
+}
+
+impl Kind {
+    pub(super) fn of(key: &str, awaited: &Awaited) -> Kind {
+        match awaited.entry.deadline {
+            _ if is_transient(key) => Kind::Transient,
+            Some(_) => Kind::Expiring,
+            None => Kind::Permanent,
+        }
+    }
+}
+
 /// Fetches a key's value. The server chooses which version to send, and the transfer then sticks
 /// with it, even if the owner overwrites it.
 #[derive(Debug)]
 pub(super) struct ValueTransfer {
     pub(super) name: Name,
+    pub(super) kind: Kind,
     value: ValueId,
     /// The version of the value. Before the first piece, the version that it has to exceed.
     version: u64,
@@ -34,8 +54,9 @@ pub(super) struct ValueTransfer {
 }
 
 impl ValueTransfer {
-    pub(super) fn new(name: Name, value: ValueId, version: u64) -> Self {
-        ValueTransfer { name, value, version, deadline: None, assembly: Assembly::new(value.size) }
+    pub(super) fn new(name: Name, kind: Kind, value: ValueId, version: u64) -> Self {
+        let assembly = Assembly::new(value.size);
+        ValueTransfer { name, kind, value, version, deadline: None, assembly }
     }
 
     /// The number of datagrams needed for the missing bytes, if each holds `room` bytes.
@@ -69,7 +90,7 @@ impl ValueTransfer {
             return false;
         }
         if piece.value != self.value || !self.assembly.has_begun() {
-            *self = ValueTransfer::new(self.name.clone(), piece.value, piece.version);
+            *self = ValueTransfer::new(self.name.clone(), self.kind, piece.value, piece.version);
             self.deadline = piece.ttl.map(|ttl| now + ttl);
         }
         self.assembly.put(piece.offset, piece.bytes)

@@ -257,6 +257,62 @@ fn slow_members_bulk_write_does_not_hold_back_writers_on_the_lan() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn last_messages_of_a_distant_publisher_reach_everyone_after_its_leave() {
+    for seed in 1..=4 {
+        let sim = Sim::new(seed);
+        put_behind_modem(&sim, 16, ms(1_500));
+        let members = cluster(&sim, 17);
+        let subscriptions: Vec<_> = members.iter().map(|it| news(it).subscribe()).collect();
+        for _ in 0..60 {
+            news(&members[16]).publish(&"x".repeat(5_000)).unwrap();
+        }
+        sim.run_for(secs(2));
+        members[16].node.leave(secs(60)).unwrap();
+        sim.run_for(secs(60));
+        let got: Vec<_> = subscriptions.iter().map(deliveries).collect();
+        assert_eq!(got, [(60, 0); 17], "seed {seed}");
+    }
+}
+
+#[test]
+fn large_value_that_a_slow_member_keeps_rewriting_arrives() {
+    let sim = Sim::new(1);
+    put_behind_modem(&sim, 10, ms(600));
+    let members = cluster(&sim, 11);
+    let writer = &members[10].node;
+    for round in 0..20_usize {
+        writer.set("report", &format!("{round:060000}")).unwrap();
+        sim.run_for(secs(5));
+        for member in &members {
+            let value = member.node.get(writer.addr(), "report");
+            let seen = value.map_or(0, |it| it.as_str().unwrap().parse().unwrap());
+            assert!(round - seen <= 8, "{} has {seen} in round {round}", member.node.addr());
+        }
+    }
+}
+
+#[test]
+fn large_lease_does_not_wait_for_other_large_values() {
+    let sim = Sim::new(1);
+    put_behind_modem(&sim, 10, ms(600));
+    let members = cluster(&sim, 11);
+    let writer = &members[10].node;
+    for round in 0..12 {
+        let options = SetOptions::new().ttl(secs(30));
+        writer.set_with("lease", &format!("{round:02000}"), options).unwrap();
+        if round == 1 {
+            for number in 0..25 {
+                writer.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+            }
+        }
+        sim.run_for(secs(10));
+        let has_lease = |it: &Member| it.node.get(writer.addr(), "lease").is_some();
+        assert!(members.iter().all(has_lease), "round {round}");
+    }
+}
+
+#[test]
 fn large_message_that_is_still_arriving_after_a_leave_is_not_missed() {
     let sim = Sim::new(1);
     let members = mixed_cluster(&sim, 8, 1);
