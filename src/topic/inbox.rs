@@ -26,6 +26,8 @@ use crate::value::{Key, MESSAGE_PREFIX};
 
 /// How often to check whether the large message that holds others back has expired or is gone.
 const RECHECK: Duration = Duration::from_secs(1);
+/// A node that is in touch with its peers hears of a suspicion within this many intervals.
+const REFUTATION_INTERVALS: u32 = 60;
 /// The maximum number of streams to track. Beyond that, the least recently active are dropped.
 const MAX_STREAMS: usize = 1 << 18;
 
@@ -36,8 +38,8 @@ pub(super) struct Inbox {
     listening_since: Option<Instant>,
     /// This node's status at that time.
     first_status: Option<Status>,
-    /// Whether a message has been skipped since then because of its age.
-    has_relied_on_clock: bool,
+    /// When a message was last skipped because of its age, if that has happened since then.
+    relied_on_clock: Option<Instant>,
     streams: BTreeMap<(PeerAddr, u32), Position>,
     /// The number of streams at which to drop those that have ended.
     prune_at: usize,
@@ -138,10 +140,13 @@ impl Inbox {
         let has_lost = self.losses.update(maps, since, has_all);
 
         // A clock that stands still, as in a paused virtual machine, makes new messages look old.
-        // The only sign of it is that the other members have suspected this node.
+        // The only sign of it is that the other members have suspected this node, which it
+        // learns soon after it is back in touch.
         let status = maps.members().own_record().status;
         let was_suspected = *self.first_status.get_or_insert(status) != status;
-        let may_have_misjudged = was_suspected && std::mem::take(&mut self.has_relied_on_clock);
+        let soon = RETENTION.max(maps.config().interval * REFUTATION_INTERVALS);
+        let relied = self.relied_on_clock.take_if(|_| was_suspected);
+        let may_have_misjudged = relied.is_some_and(|time| maps.now() - time < soon);
         if has_lost || may_have_misjudged {
             self.report_loss(maps);
         }
@@ -180,7 +185,9 @@ impl Inbox {
         let is_old = was_old(Duration::ZERO);
         let follows_old = was_old(gap);
         let skips_unseen = follows_old && record.sequence > position.next_sequence;
-        self.has_relied_on_clock |= skips_unseen && self.listening_since.is_some();
+        if skips_unseen && self.listening_since.is_some() {
+            self.relied_on_clock = Some(maps.now());
+        }
         let name = maps.members().name(sender);
         let received = Received { record, sender: name, is_old, follows_old };
         self.held.entry(sender).or_default().insert(place, received);
@@ -239,7 +246,9 @@ impl Inbox {
         }
         let Some(Body { topic, payload, .. }) = record.body else { return };
         if is_old {
-            self.has_relied_on_clock |= self.listening_since.is_some();
+            if self.listening_since.is_some() {
+                self.relied_on_clock = Some(maps.now());
+            }
             return;
         }
         maps.stats().messages_received += 1;

@@ -212,6 +212,28 @@ fn first_messages_are_not_skipped_silently_after_the_clock_stood_still() {
     });
 }
 
+#[test]
+fn suspicion_is_reported_only_soon_after_an_old_message_was_skipped() {
+    for (pause, notices) in [(secs(10), 1), (secs(200), 0)] {
+        let sim = &Sim::new(1);
+        let nodes = start_all(sim, 3, builder);
+        sim.isolate(nodes[2].addr());
+        sim.run_for(secs(15));
+        Publisher::new(&nodes[2]).publish(1);
+        sim.run_for(secs(5));
+        let newcomer = sim.start(builder(3)).unwrap();
+        let _reader = Reader::new(&newcomer);
+        newcomer.wait_joined(TIMEOUT).unwrap();
+        sim.heal();
+        sim.run_for(pause);
+        sim.pause(newcomer.addr());
+        sim.run_for(secs(5));
+        sim.resume(newcomer.addr());
+        sim.run_for(TIMEOUT);
+        assert_eq!(newcomer.stats().message_losses, notices, "after {pause:?}");
+    }
+}
+
 /// The other members don't use topics. In the shortest outage, nobody is even suspected, and the
 /// longest one outlasts the gossip about the departure.
 #[test]
