@@ -41,7 +41,7 @@ const SNAPSHOT_MAPS: usize = 4;
 /// An uplink that holds up an answer to a remote member for this long is scarce, whatever its pings
 /// say. Like CoDel (RFC 8289), this goes by the time in the queue.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
-const SCARCE_FOR: Duration = Duration::from_secs(60);
+const SCARCE_FOR: Duration = Duration::from_secs(300);
 /// A node counts as overloaded for this long after a request had to wait for the send budget.
 const OVERLOADED_FOR: Duration = Duration::from_secs(1);
 
@@ -335,10 +335,12 @@ impl Server {
 
     /// Fails with the member that is getting the same data, if the uplink can't serve both.
     fn reserve_uplink(&mut self, cx: &Context, request: &Request) -> Result<(), PeerAddr> {
-        // Members that ask for the same map all slow down before the uplink is saturated, and
-        // each then gets too small a part of it.
-        let is_slow = cx.has_slow_link || cx.now < self.scarce_until;
-        let is_scarce = is_slow && matches!(request.subject(), Subject::Map { .. });
+        // Members that ask for the same data all slow down before the uplink is saturated, and
+        // each then gets too small a part of it. Other pulls are mostly for a few records.
+        let is_scarce = match request.subject() {
+            Subject::Map { .. } => cx.has_slow_link || cx.now < self.scarce_until,
+            Subject::SharedKeys { is_urgent } => is_urgent && cx.now < self.scarce_until,
+        };
         if !is_scarce && !cx.uplink.is_saturated(cx.now) {
             return Ok(());
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
-use crate::protocol::serve::kept::MAX_KEPT;
+use crate::protocol::serve::kept::{KEPT_FOR, MAX_KEPT};
 
 /// A member keeps its reservations while it uses one part in this many of the uplink.
 const SMALLEST_SHARE: u32 = 8;
@@ -56,7 +56,12 @@ impl Reservations {
     pub(super) fn extend(&mut self, cx: &Context, peer: PeerAddr, bytes: usize) {
         for reservation in self.0.iter_mut().filter(|reservation| reservation.peer == peer) {
             let earned = cx.uplink.sending_time(cx.now, bytes) * SMALLEST_SHARE;
-            let overdue = cx.now + cx.estimate(peer).timeout(Duration::ZERO, 0);
+            let patience = match reservation.subject {
+                // The next newcomer would have to fetch the table from its beginning.
+                Subject::SharedKeys { is_urgent: true } => KEPT_FOR,
+                _ => cx.estimate(peer).timeout(Duration::ZERO, 0),
+            };
+            let overdue = cx.now + patience;
             reservation.until = (reservation.until.max(cx.now) + earned).min(overdue);
         }
     }

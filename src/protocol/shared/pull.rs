@@ -268,8 +268,9 @@ impl Pull {
         }
         let id = piece.value;
         if piece.bytes.is_empty() {
-            // The peer no longer has the page.
-            self.is_broken = true;
+            // The peer no longer has the page, but the earlier pages needn't be compared again.
+            self.is_broken |= self.partial.take().is_none();
+            self.ask_again(cx, piece.fragment.id);
             return Ok(());
         }
         if id.size > 2 * PAGE_BYTES + SharedRecord::MAX_BYTES.min(cx.config.limits.total_bytes) {
