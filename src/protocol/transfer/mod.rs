@@ -607,7 +607,11 @@ impl Transfers {
         // The owner gets its next turn when one of these ends. It may not fill all the slots.
         let is_full = in_flight(running.clone()) >= cx.config.limits.transfer_datagrams / 2;
         let waiting = running.clone().filter(|it| is_full || !it.requests.is_pending());
-        let waiting: Vec<Kind> = waiting.filter_map(Transfer::kind).collect();
+        let mut waiting: Vec<Kind> = waiting.filter_map(Transfer::kind).collect();
+        if is_full {
+            // Only one renewal may still begin, because readers would otherwise lose its key.
+            waiting.extend([Kind::Transient, Kind::Permanent]);
+        }
         let is_running =
             |key: &Key| running.clone().filter_map(Transfer::name).any(|name| name.key == *key);
         let source = servers::nearest(cx, missing.source, owner);
