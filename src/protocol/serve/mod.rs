@@ -41,6 +41,7 @@ const SNAPSHOT_MAPS: usize = 4;
 /// An uplink that holds up an answer to a remote member for this long is scarce, whatever its pings
 /// say. Like CoDel (RFC 8289), this goes by the time in the queue.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
+/// Reservations shorten the queue, so a short one doesn't show that the uplink has become faster.
 const SCARCE_FOR: Duration = Duration::from_secs(300);
 /// A node counts as overloaded for this long after a request had to wait for the send budget.
 const OVERLOADED_FOR: Duration = Duration::from_secs(1);

@@ -31,6 +31,7 @@ impl MissingEntries {
 pub(super) struct MissingValues {
     /// The member that announced the latest of them first. It knew of that one before this node
     /// did, so following the sources rarely leads in a circle, and their promises are worth a wait.
+    /// A referral replaces it, and so does the owner while it is sending a value.
     pub(super) source: Path,
     /// The key that was requested last. Keys take turns too.
     pub(super) last: Key,
