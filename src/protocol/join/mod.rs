@@ -549,8 +549,10 @@ impl Joiner {
         // A visitor that has said goodbye since then explains the sign.
         let last_to_leave = members.in_state(MemberState::Left).last();
         let last_leave = last_to_leave.and_then(|peer| members.get(*peer)).map(Member::since);
-        // A request to join is a sign too, until its seeds have had time to answer.
-        let is_asking = self.requests.iter().any(|it| !it.join.has_waited(now, members.me()));
+        // A request to join is a sign too. If this node is one of its seeds, it only has to give
+        // the others time to answer.
+        let is_sign = |join: &Join| !join.is_seed() || !join.has_waited(now, members.me());
+        let is_asking = self.requests.iter().any(|request| is_sign(&request.join));
         if self.sign_of_a_cluster > last_leave || is_asking {
             return self.initial.has_waited_long(now);
         }

@@ -95,6 +95,21 @@ fn node_that_was_just_asked_to_join_does_not_start_a_cluster() {
 }
 
 #[test]
+fn node_whose_requests_to_join_are_lost_does_not_start_a_cluster() {
+    each_seed(|sim| {
+        let first = sim.start(at(0).initial("service", "web")).unwrap();
+        first.wait_joined(MINUTE).unwrap();
+        let second = sim.start(at(1)).unwrap();
+        sim.isolate(second.addr());
+        sim.engine().begin_join(addr(1).into(), &[addr(0).to_string()]).unwrap();
+        sim.run_for(secs(10));
+        sim.heal();
+        second.wait_joined(MINUTE).unwrap();
+        assert_eq!(second.find("service").len(), 1);
+    });
+}
+
+#[test]
 fn new_cluster_is_ready_after_three_intervals_even_if_a_visitor_leaves_early() {
     for visit in [None, Some(ms(10)), Some(ms(100)), Some(secs(2))] {
         each_seed(|sim| {
