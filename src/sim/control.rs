@@ -237,6 +237,13 @@ impl Engine {
         self.trace.line(self.now, host, format_args!("links {uplink:?} {downlink:?}"));
         self.network.uplinks.entry(host).or_default().0 = uplink;
         self.network.downlinks.entry(host).or_default().0 = downlink;
+        self.network.gateways.remove(&host);
+    }
+
+    /// Puts a host behind the links of `gateway`, which needn't run a node.
+    pub fn share_links(&mut self, host: PeerAddr, gateway: PeerAddr) {
+        self.trace.line(self.now, host, format_args!("links of {gateway}"));
+        self.network.gateways.insert(host, gateway);
     }
 
     /// Clears all delays and other faults between sites.

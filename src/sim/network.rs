@@ -228,6 +228,8 @@ pub(super) struct Network {
     /// The links of the hosts that have been given any.
     pub(super) uplinks: BTreeMap<PeerAddr, (Link, Queue)>,
     pub(super) downlinks: BTreeMap<PeerAddr, (Link, Queue)>,
+    /// The hosts that use another host's links, and reach each other without them.
+    pub(super) gateways: BTreeMap<PeerAddr, PeerAddr>,
     flying: BTreeMap<(Instant, u64), (Datagram, Stop)>,
     sent: u64,
     /// The queues for [`Faults::bytes_per_second`], by sender and receiver.
@@ -245,6 +247,7 @@ impl Network {
             cuts: BTreeSet::new(),
             uplinks: BTreeMap::new(),
             downlinks: BTreeMap::new(),
+            gateways: BTreeMap::new(),
             flying: BTreeMap::new(),
             sent: 0,
             queues: BTreeMap::new(),
@@ -259,7 +262,7 @@ impl Network {
     /// Takes the next datagram, unless it has only got as far as its receiver's downlink.
     pub(super) fn take_next(&mut self, statistics: &mut Statistics) -> Option<Datagram> {
         let ((now, _), (datagram, stop)) = self.flying.pop_first()?;
-        let downlink = self.downlinks.get_mut(&datagram.to.into());
+        let downlink = self.crossing(&datagram).and_then(|(_, to)| self.downlinks.get_mut(&to));
         let (Stop::Downlink, Some((link, queue))) = (stop, downlink) else { return Some(datagram) };
         let delay = cross(now, link, queue, datagram.packet_size(), statistics)?;
         self.fly(now + delay, datagram, Stop::Host);
@@ -280,7 +283,8 @@ impl Network {
         let now = datagram.sent;
         let mut queued = Duration::ZERO;
         // A datagram takes up room on the uplink, even if it is lost later.
-        if let Some((link, queue)) = self.uplinks.get_mut(&from) {
+        let uplink = self.crossing(&datagram).and_then(|(from, _)| self.uplinks.get_mut(&from));
+        if let Some((link, queue)) = uplink {
             let size = datagram.packet_size();
             let Some(delay) = cross(now, link, queue, size, statistics) else { return };
             queued += delay;
@@ -329,6 +333,14 @@ impl Network {
             let delay = queued + between(&faults.delay, delays.f64());
             self.fly_for(delay, duplicate, statistics);
         }
+    }
+
+    /// The hosts whose uplink and downlink a datagram crosses, unless it stays behind one gateway.
+    fn crossing(&self, datagram: &Datagram) -> Option<(PeerAddr, PeerAddr)> {
+        let gateway = |host: PeerAddr| self.gateways.get(&host).copied().unwrap_or(host);
+        let from = gateway(datagram.from.into());
+        let to = gateway(datagram.to.into());
+        (from != to).then_some((from, to))
     }
 
     fn fly_for(&mut self, delay: Duration, datagram: Datagram, statistics: &mut Statistics) {

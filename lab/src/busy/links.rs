@@ -4,8 +4,10 @@
 //! |---|---|---|
 //! | `lan`, `slow` | 5, 1 | members on the LAN, and behind links |
 //! | `kbit`, `rtt`, `queue` | 256, 50, 2000 | each link's rate, round trip and queue (ms) |
+//! | `site` | 1 | so many slow members share each link, and a LAN behind it |
+//! | `jitter` | 0 | the most that a slow member's datagrams are delayed at random (ms) |
 //! | `policer` | | the links drop what exceeds their queue, but delay nothing |
-//! | `loss`, `zones` | 0 | percent on the links; each slow member gets a zone of its own |
+//! | `loss`, `zones` | 0 | percent on the links; each site gets a zone of its own |
 //! | `rate`, `size` | 0, 100 | messages per second, and their bytes |
 //! | `remote` | | a slow member writes and publishes, instead of one on the LAN |
 //! | `import`, `large`, `burst` | 0 | once: 200-byte shared keys, 60 kB values, messages |
@@ -17,7 +19,7 @@
 //! | column | |
 //! |---|---|
 //! | caught up | seconds until all members have everything from before the end of the event |
-//! | got, missed | the share of the messages that the last other member got, and its notices |
+//! | got, missed | the share of the messages that the last member at another site got, and its notices |
 //! | p50, p99, LAN | the delay of messages in ms: at that member, and the p99 on the LAN |
 //! | lapsed | seconds for which a member lacked the publisher's key with a TTL of 30 s |
 //! | false | reports of members as failed, other than for the outage |
@@ -41,6 +43,7 @@ pub const TABLE: &[&str] = &[
     "rate=80,queue=50",
     "rate=80,loss=30,rtt=100,queue=500",
     "rate=80,policer,queue=190",
+    "rate=80,slow=4,site=4,zones",
     "rate=400",
     "rate=3,size=3000",
     "rate=30,size=3000",
@@ -51,6 +54,8 @@ pub const TABLE: &[&str] = &[
     "import=1000,rtt=1500",
     "import=1000,remote",
     "large=10",
+    "large=10,slow=4,site=4,zones",
+    "large=10,slow=4,site=4,zones,remote",
     "rate=30,join",
     "rate=30,join,rtt=1500",
     "lan=3,slow=20,rate=400,for=60",
@@ -95,7 +100,8 @@ struct Run<'a> {
 impl<'a> Run<'a> {
     fn new(settings: Settings<'a>) -> Self {
         let sim = Sim::new(settings.number("seed", 1));
-        let loss = Faults::NONE.with_loss(settings.number("loss", 0) as f64 / 100.0);
+        let mut faults = Faults::NONE.with_loss(settings.number("loss", 0) as f64 / 100.0);
+        faults.delay.end += MS * settings.number("jitter", 0) as u32;
         let lan = settings.number("lan", 5);
         let kind =
             if settings.has("policer") { Link::UNLIMITED.with_policer() } else { Link::UNLIMITED };
@@ -107,8 +113,10 @@ impl<'a> Run<'a> {
         for number in 0..lan + settings.number("slow", 1) {
             if number >= lan {
                 let host = address(number).parse().expect("an address");
-                sim.set_links(host, link, link);
-                sim.add_faults(Scope::Node(host), loss.clone());
+                let gateway = address(first_of_site(settings, number)).parse().expect("an address");
+                sim.set_links(gateway, link, link);
+                sim.engine().share_links(host, gateway);
+                sim.add_faults(Scope::Node(host), faults.clone());
             }
             nodes.push(sim.start(builder(settings, number)).expect("valid settings"));
         }
@@ -154,8 +162,10 @@ impl<'a> Run<'a> {
         let lan = settings.number("lan", 5) as usize;
         let mut on_the_lan: Vec<_> =
             self.members.iter().take(lan).skip(1).flat_map(|it| it.delays.clone()).collect();
-        let is_reader = |it: &&mut Member| it.node.addr() != self.writer.addr();
-        let last = self.members.iter_mut().rfind(is_reader).expect("a member");
+        let site = settings.number("site", 1) as usize;
+        let is_writers_site = settings.has("remote") && self.members.len() <= lan + site;
+        let reader = if is_writers_site { lan } else { self.members.len() } - 1;
+        let last = &mut self.members[reader];
         let expected = last.latest.max(published) - last.first.unwrap_or(0);
         let got = last.delays.len() as f64 / expected.max(1) as f64;
         println!(
@@ -289,6 +299,11 @@ fn address(number: u64) -> String {
     format!("10.0.0.{}:9000", number + 1)
 }
 
+/// The first of the slow members that share a link with this one.
+fn first_of_site(settings: Settings, number: u64) -> u64 {
+    number - (number - settings.number("lan", 5)) % settings.number("site", 1)
+}
+
 fn builder(settings: Settings, number: u64) -> Builder {
     let builder = Node::builder().cluster("shops").bind(address(number)).seed(address(0));
     if !settings.has("zones") {
@@ -296,7 +311,7 @@ fn builder(settings: Settings, number: u64) -> Builder {
     } else if number < settings.number("lan", 5) {
         builder.zone("center")
     } else {
-        builder.zone(format!("shop-{number}"))
+        builder.zone(format!("shop-{}", first_of_site(settings, number)))
     }
 }
 
