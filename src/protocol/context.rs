@@ -260,6 +260,12 @@ impl Context {
         self.estimates.get(peer, self.round_trip)
     }
 
+    /// The live peers that are known to be on the local network, by address.
+    pub(crate) fn local_peers(&self) -> impl Iterator<Item = PeerAddr> {
+        let local = self.estimates.iter().filter(|(_, path)| path.is_local());
+        local.map(|(peer, _)| peer).filter(|peer| self.members.is_alive(*peer))
+    }
+
     pub(crate) fn estimate_mut(&mut self, peer: PeerAddr) -> &mut Estimate {
         self.estimates.keep(self.now, peer, self.round_trip)
     }

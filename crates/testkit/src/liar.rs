@@ -446,6 +446,7 @@ impl Liar {
             size: self.rng.u16(..),
             is_exempt: self.rng.bool(),
             gap_micros: if self.rng.bool() { 0 } else { self.rng.u32(..=MAX_GAP_MICROS) },
+            site: self.rng.u16(..3),
         }
     }
 

@@ -86,7 +86,9 @@ impl SharedKeys {
             let before = batch.shared.len();
             if let Some(record) = cx.table.get(&key) {
                 let size = record.encoded().len();
-                let is_wanted = size <= SMALL_RECORD || !batch.packer.is_lazy;
+                // A renewal could expire while it waits for its turn to be fetched.
+                let is_urgent = self.keys.len() < ANNOUNCED_PER_RUMOR && cx.table.has_ttl(&key);
+                let is_wanted = size <= SMALL_RECORD || is_urgent || !batch.packer.is_lazy;
                 if is_wanted && SHARED_ITEM_BYTES + key.len() + size <= room {
                     put_shared(&mut batch.shared, &key, record, cx.now);
                 } else {

@@ -190,6 +190,11 @@ impl Estimate {
         self.base() > LOCAL_ROUND_TRIP
     }
 
+    /// Whether the path is known to stay within the local network.
+    pub(crate) fn is_local(&self) -> bool {
+        self.queue.is_some() && !self.is_remote()
+    }
+
     /// Whether the path has been congested within the last few minutes.
     pub(crate) fn was_congested(&self, now: Instant) -> bool {
         self.is_congested(now - KEPT_FOR)
@@ -283,8 +288,7 @@ impl Estimate {
 
     /// Whether the path is slow, or hasn't been shown to be fast.
     pub(crate) fn is_narrow(&self, now: Instant) -> bool {
-        let is_local = self.queue.is_some() && !self.is_remote();
-        (self.incoming.size() <= FIRST_INCOMING && !is_local) || self.is_congested(now)
+        (self.incoming.size() <= FIRST_INCOMING && !self.is_local()) || self.is_congested(now)
     }
 }
 
@@ -381,6 +385,11 @@ impl Estimates {
     pub(crate) fn nearest(&self, is_eligible: impl Fn(PeerAddr) -> bool) -> Option<PeerAddr> {
         let eligible = self.0.iter().filter(|kept| is_eligible(kept.peer));
         eligible.filter_map(|kept| Some((kept.estimate.current()?, kept.peer))).min().map(|it| it.1)
+    }
+
+    /// The estimates that are kept, by address.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (PeerAddr, &Estimate)> {
+        self.0.iter().map(|kept| (kept.peer, &kept.estimate))
     }
 
     /// The peers that are answering in much less than this round trip.

@@ -27,7 +27,7 @@ use answer::{Answer, Rest, in_serving_order};
 use budget::Budget;
 use kept::{KEPT_FOR, MAX_KEPT};
 use pages::Pages;
-use reservations::{Reservations, Subject};
+use reservations::{Audience, Reservations, Subject};
 use snapshots::{Receiver, Snapshots};
 
 /// The maximum number of requests waiting for the send budget. One turn may hold half of them.
@@ -43,6 +43,8 @@ const SNAPSHOT_MAPS: usize = 4;
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 /// Reservations shorten the queue, so a short one doesn't show that the uplink has become faster.
 const SCARCE_FOR: Duration = Duration::from_secs(300);
+/// A path is slow if it needs this long per datagram, which makes about 5 Mbit/s.
+const SLOW_GAP_MICROS: u32 = 2_000;
 /// A node counts as overloaded for this long after a request had to wait for the send budget.
 const OVERLOADED_FOR: Duration = Duration::from_secs(1);
 
@@ -95,6 +97,11 @@ impl Request {
             },
             Wanted::Page { .. } => Subject::SharedKeys { is_urgent: self.limit.is_exempt },
         }
+    }
+
+    /// Whether the requester has found its path to be slow.
+    fn is_slow(&self) -> bool {
+        self.limit.gap_micros >= SLOW_GAP_MICROS
     }
 
     /// Whether it asks for so few entries that they take one datagram, just like a refusal.
@@ -264,7 +271,7 @@ impl Server {
             answer.send(cx, &self.snapshots);
             let bytes = cx.stats.bytes_sent - before;
             cx.uplink.sent(cx.now, request.path.peer(), bytes as usize);
-            self.reservations.extend(cx, request.path.peer(), bytes as usize);
+            self.reservations.extend(cx, &request, bytes as usize);
             if !request.limit.is_exempt {
                 self.budget.spend_on_answer(bytes);
             }
@@ -306,7 +313,7 @@ impl Server {
     /// Answers a request now, or tells the sender that it has to wait for the uplink or the send
     /// budget.
     fn accept(&mut self, cx: &mut Context, request: Request) {
-        if let Err(holder) = self.reserve_uplink(cx, &request) {
+        if let Err(holder) = self.reserve(cx, &request) {
             return send_queued(cx, &request.path, request.id, Some(holder));
         }
         let earlier = self.queued.iter().position(|other| request.repeats(other));
@@ -334,23 +341,30 @@ impl Server {
         }
     }
 
-    /// Fails with the member that is getting the same data, if the uplink can't serve both.
-    fn reserve_uplink(&mut self, cx: &Context, request: &Request) -> Result<(), PeerAddr> {
+    /// Fails with the member that is getting the same data, if both copies would cross one slow
+    /// link: this node's uplink, or the way to their site.
+    fn reserve(&mut self, cx: &Context, request: &Request) -> Result<(), PeerAddr> {
         // Members that ask for the same data all slow down before the uplink is saturated, and
         // each then gets too small a part of it. Other pulls are mostly for a few records.
         let is_scarce = match request.subject() {
             Subject::Map { .. } => cx.has_slow_link || cx.now < self.scarce_until,
             Subject::SharedKeys { is_urgent } => is_urgent && cx.now < self.scarce_until,
         };
-        if !is_scarce && !cx.uplink.is_saturated(cx.now) {
+        // If a peer answers at once, the slow link is farther away, or this host was only busy.
+        let is_scarce = is_scarce && cx.local_peers().next().is_none();
+        let audience = if is_scarce || cx.uplink.is_saturated(cx.now) {
+            Audience::Everyone
+        } else if request.limit.site != 0 {
+            Audience::Site(request.limit.site)
+        } else {
             return Ok(());
-        }
+        };
         if request.has_short_answer(cx) {
             return Ok(());
         }
         let is_served = |peer| self.answers.iter().any(|(other, _)| other.path.peer() == peer);
         self.reservations.expire(cx.now, is_served);
-        self.reservations.reserve(cx.now, request.path.peer(), request.subject())
+        self.reservations.reserve(cx.now, request, audience)
     }
 
     /// Begins the answer to a request.

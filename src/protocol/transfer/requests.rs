@@ -11,6 +11,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::path::{Delays, Estimate, Flight, MIN_LATENESS, MIN_WINDOW};
+use crate::protocol::transfer::servers;
 use crate::protocol::wire::{
     AnswerLimit, End, Fragment, MAX_GAP_MICROS, SAFE_DATAGRAM, UPDATE_DATAGRAMS,
 };
@@ -172,7 +173,8 @@ impl Requests {
 
         let largest = if self.mtu == Mtu::Large { usize::MAX } else { SAFE_DATAGRAM };
         let size = cx.config.max_datagram.min(largest) as u16;
-        (id, AnswerLimit { datagrams: datagrams as u16, size, is_exempt: false, gap_micros })
+        let site = servers::site(cx, server);
+        (id, AnswerLimit { datagrams: datagrams as u16, size, is_exempt: false, gap_micros, site })
     }
 
     /// Waits for data that will come without a request.

@@ -6,6 +6,37 @@ use crate::protocol::context::Context;
 use crate::protocol::path::{Path, is_much_longer};
 use crate::protocol::state::{Member, Members};
 use crate::protocol::transfer::running::Transfer;
+use crate::protocol::wire::{MAX_SITE, generation_hash, seed_hash};
+
+/// Names the members that share this node's way to `server`: after their zone if that is one local
+/// network, and otherwise after the lowest of their addresses. Returns 0 if there are none.
+pub(super) fn site(cx: &Context, server: PeerAddr) -> u16 {
+    if cx.estimate(server).is_local() {
+        return 0;
+    }
+    let Some(lowest) = cx.local_peers().next() else { return 0 };
+    let mut paths = cx.estimates.iter();
+    let is_zone_local = paths.all(|(peer, path)| !path.is_remote() || !cx.members.is_near(peer));
+    let hash = match cx.members.own_zone().filter(|_| is_zone_local) {
+        Some(_) if cx.members.is_near(server) => return 0,
+        Some(zone) => seed_hash(zone.as_str()),
+        None => generation_hash(lowest.min(cx.me()), 0),
+    };
+    (hash % u32::from(MAX_SITE)) as u16 + 1
+}
+
+/// Whether the owner is behind the same slow link as a server. A site gets one copy from each of
+/// its servers, so its members should then all ask the owner.
+fn shares_slow_link(cx: &Context, server: PeerAddr, owner: PeerAddr) -> bool {
+    let path = cx.estimate(server);
+    let direct = cx.estimate(owner);
+    let is_beside_server = match cx.members.zone(owner) {
+        Some(zone) => cx.members.zone(server) == Some(zone),
+        None => direct.base() < path.base() * 3 / 2,
+    };
+    let is_as_good = server != owner && is_beside_server && direct.timeouts() == 0;
+    is_as_good && path.was_congested(cx.now) && site(cx, server) != 0
+}
 
 /// The member that has announced data, unless it is silent or the owner is much quicker to reach.
 pub(super) fn nearest(cx: &Context, source: Path, owner: PeerAddr) -> Path {
@@ -27,7 +58,9 @@ fn is_much_slower(cx: &Context, peer: PeerAddr, other: PeerAddr) -> bool {
 pub(super) fn other(cx: &mut Context, transfer: &Transfer, may_move: bool) -> Option<Path> {
     let Transfer { server, requests, .. } = transfer;
     let owner = transfer.owner()?;
-    if cx.members.is_alive(owner) && is_much_slower(cx, server.peer(), owner) {
+    let saves_a_copy =
+        may_move && !transfer.is_value() && shares_slow_link(cx, server.peer(), owner);
+    if cx.members.is_alive(owner) && (saves_a_copy || is_much_slower(cx, server.peer(), owner)) {
         return Some(cx.path_to(owner));
     }
     if requests.is_queued() {

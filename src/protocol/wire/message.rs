@@ -38,6 +38,9 @@ const LIMIT_EXEMPT: u64 = 1;
 
 /// The longest gap between the datagrams of an answer, in microseconds.
 pub const MAX_GAP_MICROS: u32 = (1 << 20) - 1;
+/// The highest [`AnswerLimit::site`].
+pub const MAX_SITE: u16 = (1 << 11) - 1;
+const SITE_SHIFT: u32 = 21;
 
 /// Sent to a member's observers once per interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,6 +154,8 @@ pub struct AnswerLimit {
     pub is_exempt: bool,
     /// The time between the datagrams in microseconds, up to [`MAX_GAP_MICROS`].
     pub gap_micros: u32,
+    /// Requesters with the same site can pass data on to each other cheaply. 0 means none.
+    pub site: u16,
 }
 
 /// Asks for the entries that the sender is missing, like a digest in Scuttlebutt.
@@ -734,6 +739,7 @@ impl<'a> Piece<'a> {
 impl AnswerLimit {
     fn put(self, out: &mut Vec<u8>) {
         let flags = flag(LIMIT_EXEMPT, self.is_exempt) | (u64::from(self.gap_micros) << 1);
+        let flags = flags | (u64::from(self.site) << SITE_SHIFT);
         out.put_uints(&[self.datagrams.into(), self.size.into(), flags]);
     }
 
@@ -742,7 +748,8 @@ impl AnswerLimit {
         let size = reader.uint()?;
         let flags: u64 = reader.uint()?;
         let gap_micros = (flags >> 1) as u32 & MAX_GAP_MICROS;
-        Ok(AnswerLimit { datagrams, size, is_exempt: flags & LIMIT_EXEMPT != 0, gap_micros })
+        let site = (flags >> SITE_SHIFT) as u16 & MAX_SITE;
+        Ok(AnswerLimit { datagrams, size, is_exempt: flags & LIMIT_EXEMPT != 0, gap_micros, site })
     }
 }
 

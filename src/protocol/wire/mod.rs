@@ -24,8 +24,8 @@ pub use envelope::*;
 pub use header::{Header, generation_hash, seed_hash};
 pub use message::{
     AnswerLimit, Compare, DeltaMessage, DeparturesMessage, DigestMessage, End, FIELD_BYTES, Fetch,
-    Fragment, Handover, Heartbeat, MAX_GAP_MICROS, Message, Opened, Piece, Ping, Probe, Pull,
-    Receipt, RecordsMessage, Report, Retry, Rumor,
+    Fragment, Handover, Heartbeat, MAX_GAP_MICROS, MAX_SITE, Message, Opened, Piece, Ping, Probe,
+    Pull, Receipt, RecordsMessage, Report, Retry, Rumor,
 };
 pub use pack::{Packed, Packer, UPDATE_BYTES, UPDATE_DATAGRAMS, UPDATE_ENTRY_BYTES, UPDATE_ROOM};
 pub use records::*;

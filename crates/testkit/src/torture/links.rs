@@ -28,6 +28,8 @@ const BYTES_PER_ROUND_TRIP: f64 = 256_000.0;
 /// The round trips that it may take to find out what is missing, to open a window, and to repeat
 /// what a full queue has dropped.
 const ROUND_TRIPS: u32 = 12;
+/// The most members that share a link.
+const LARGEST_SITE: usize = 5;
 
 /// The links of all members, by their numbers. It is empty if they all share a LAN.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,6 +40,8 @@ pub struct Links(Vec<Access>);
 pub(super) struct Access {
     uplink: Link,
     downlink: Link,
+    /// How many other members share these links. The rates are each member's share.
+    mates: u64,
 }
 
 /// What the coverage counts about links.
@@ -50,6 +54,8 @@ pub(super) enum Trait {
     /// Two members have a round trip of more than a second.
     Long,
     Asymmetric,
+    /// Several members are behind the same links.
+    Shared,
     /// At least two other members share a LAN.
     BesideLan,
     WithoutLan,
@@ -80,6 +86,9 @@ impl Links {
             *host = Access::random(slowest_rate, longest_delay, unit * 2, &mut rng);
         }
         rng.shuffle(&mut hosts);
+        if members > 2 && remote > 1 && rng.u8(..4) == 0 {
+            form_site(&mut hosts, rng.usize(2..=remote.min(members - 1).min(LARGEST_SITE)));
+        }
         Links(hosts)
     }
 
@@ -99,15 +108,30 @@ impl Links {
     /// Gives an address the links of the member that is about to start there, or else puts it on
     /// the LAN.
     pub(super) fn connect(&self, sim: &Sim, member: Option<usize>, address: PeerAddr) {
-        if !self.is_empty() {
-            let Access { uplink, downlink } = member.map(|it| self.of(it)).unwrap_or_default();
-            sim.set_links(address, uplink, downlink);
+        if self.is_empty() {
+            return;
         }
+        let Access { uplink, downlink, mates } = member.map(|it| self.of(it)).unwrap_or_default();
+        if mates == 0 {
+            return sim.set_links(address, uplink, downlink);
+        }
+        let for_all = |mut link: Link| {
+            link.bytes_per_second = link.bytes_per_second.map(|share| share * (mates + 1));
+            link
+        };
+        let gateway = "192.0.2.254:1".parse().expect("an address");
+        sim.set_links(gateway, for_all(uplink), for_all(downlink));
+        sim.engine().share_links(address, gateway);
     }
 
     /// The links of these members alone.
     pub(super) fn between(&self, one: usize, other: usize) -> Links {
         Links(vec![self.of(one), self.of(other)])
+    }
+
+    /// Whether the members reach each other without the links that they share.
+    pub(super) fn is_one_site(&self) -> bool {
+        self.0.iter().all(|host| host.mates > 0)
     }
 
     /// The lowest rate of any link in bytes per second, which is infinite on a LAN.
@@ -155,6 +179,7 @@ impl Links {
             (Trait::Slowest, self.rate() <= SLOWEST_RATE as f64),
             (Trait::Long, self.round_trip() > secs(1)),
             (Trait::Asymmetric, self.0.iter().any(|host| host.uplink != host.downlink)),
+            (Trait::Shared, self.0.iter().any(|host| host.mates > 0)),
             (Trait::BesideLan, on_lan >= 2),
             (Trait::WithoutLan, on_lan == 0),
         ];
@@ -203,7 +228,16 @@ impl Access {
         Access {
             uplink: link.with_bytes_per_second(rate * up),
             downlink: link.with_bytes_per_second(rate * down),
+            mates: 0,
         }
+    }
+}
+
+/// Puts this many remote hosts behind the links of the first one.
+fn form_site(hosts: &mut [Access], size: usize) {
+    let mut shared = None;
+    for host in hosts.iter_mut().filter(|host| !host.is_lan()).take(size) {
+        *host = *shared.get_or_insert(Access { mates: size as u64 - 1, ..*host });
     }
 }
 

@@ -108,7 +108,8 @@ impl Run<'_> {
         let result = from.node.ping(to.peer, PING_TIMEOUT + links.loaded_round_trip());
         let is_right = match result {
             Ok(round_trip) => {
-                let mut shortest = links.round_trip();
+                let mut shortest =
+                    if links.is_one_site() { Duration::ZERO } else { links.round_trip() };
                 // A recorder's copy of the answer doesn't travel between the sites.
                 if !self.torture.plan.has(FaultKind::Recorder) {
                     shortest += self.shortest_round_trip(from.member, to.member);

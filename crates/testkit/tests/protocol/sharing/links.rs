@@ -218,6 +218,63 @@ fn messages_do_not_wait_for_a_slow_publishers_large_values() {
     }
 }
 
+#[test]
+fn member_that_was_slow_for_a_while_serves_everyone_at_once_again() {
+    let sim = Sim::new(1);
+    let members = mixed_cluster(&sim, 10, 1);
+    let is_spread_within = |version: u8, limit| {
+        let key = format!("large/{version}");
+        members[10].node.set(&key, &"x".repeat(60_000)).unwrap();
+        sim.run_until(limit, || members.iter().all(|it| it.node.find(&key).len() == 1))
+    };
+    assert!(is_spread_within(1, secs(60)));
+    sim.set_links(addr(10).into(), Link::UNLIMITED, Link::UNLIMITED);
+    sim.run_for(secs(30));
+    assert!(is_spread_within(2, secs(5)));
+    sim.run_for(secs(5));
+    assert!(is_spread_within(3, ms(500)));
+}
+
+/// Starts ten members on one switch, followed by four that share a modem.
+fn cluster_with_a_shop(sim: &Sim) -> Vec<Member> {
+    put_behind_modem(sim, 10, ms(600));
+    for number in 11..14 {
+        sim.engine().share_links(addr(number).into(), addr(10).into());
+    }
+    cluster(sim, 14)
+}
+
+/// One copy takes 20 seconds.
+#[test]
+fn large_values_do_not_cross_a_shared_link_for_each_reader() {
+    for writer in [0, 10] {
+        let sim = Sim::new(1);
+        let members = cluster_with_a_shop(&sim);
+        for number in 0..10 {
+            members[writer].node.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+        }
+        let has_all = |member: &Member| member.node.find("large/").len() == 10;
+        assert!(sim.run_until(secs(100), || members.iter().all(has_all)), "writer {writer}");
+        sim.run_for(secs(20));
+        assert!(traffic(&sim, &members[10]) < 1_000);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn messages_do_not_cross_a_shared_link_for_each_subscriber() {
+    for (publisher, per_second) in [(0, 80), (10, 40)] {
+        let sim = Sim::new(1);
+        let members = cluster_with_a_shop(&sim);
+        let subscriptions: Vec<_> = members.iter().map(|it| news(it).subscribe()).collect();
+        let count = publish_for(&sim, &news(&members[publisher]), per_second, secs(100));
+        sim.run_for(secs(25));
+        for messages in &subscriptions {
+            assert_eq!(deliveries(messages), (count, 0), "publisher {publisher}");
+        }
+    }
+}
+
 /// Only one member gets each message from the publisher, and the others have to find that member.
 #[test]
 #[ignore = "slow"]
@@ -361,10 +418,10 @@ fn many_subscribers_share_a_distant_publishers_uplink() {
 
 #[test]
 fn shared_leases_are_renewed_during_an_import() {
-    for (writer, reader, size) in [(0, 5, 200), (5, 0, 20)] {
+    for (writer, reader, count, size) in [(0, 5, 50, 200), (5, 0, 50, 20), (5, 0, 10, 300)] {
         let sim = Sim::new(1);
         let members = mixed_cluster(&sim, 5, 1);
-        let leases: Vec<String> = (0..50).map(|number| format!("lease/{number}")).collect();
+        let leases: Vec<String> = (0..count).map(|number| format!("lease/{number}")).collect();
         for round in 0..7 {
             for lease in &leases {
                 let options = SetOptions::new().ttl(secs(30));
@@ -375,7 +432,7 @@ fn shared_leases_are_renewed_during_an_import() {
             }
             sim.run_for(secs(10));
             let held = members[reader].shared.list("lease/").len();
-            assert_eq!(held, 50, "writer {writer}, round {round}");
+            assert_eq!(held, count, "writer {writer}, {size} bytes, round {round}");
         }
     }
 }

@@ -64,7 +64,7 @@ proptest! {
             Header { key_id: 0, cluster: &cluster, sender, generation, receiver, echo, token };
         let value = ValueId { size: size.into(), hash };
         let gap_micros = id & MAX_GAP_MICROS;
-        let limit = AnswerLimit { datagrams, size, is_exempt: size % 2 == 0, gap_micros };
+        let limit = AnswerLimit { datagrams, size, is_exempt: size % 2 == 0, gap_micros, site: size >> 5 };
         let fragment = Fragment { id, sequence, end: End::LimitReached };
         let messages = [
             Message::Heartbeat(Heartbeat {

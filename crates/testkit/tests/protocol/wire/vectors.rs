@@ -145,7 +145,7 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
     put_range(&mut ranges, &(59_000..60_000));
     let (id, limit, owner) = (
         10,
-        AnswerLimit { datagrams: 32, size: 1_400, is_exempt: true, gap_micros: 0 },
+        AnswerLimit { datagrams: 32, size: 1_400, is_exempt: true, gap_micros: 0, site: 0 },
         peer("127.0.0.1:9000"),
     );
     add(
