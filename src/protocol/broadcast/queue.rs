@@ -86,8 +86,10 @@ impl SharedKeys {
             let before = batch.shared.len();
             if let Some(record) = cx.table.get(&key) {
                 let size = record.encoded().len();
-                // A renewal could expire while it waits for its turn to be fetched.
-                let is_urgent = self.keys.len() < ANNOUNCED_PER_RUMOR && cx.table.has_ttl(&key);
+                // A key could expire while its renewal waits to be fetched over a slow uplink.
+                let is_urgent = cx.has_slow_link
+                    && self.keys.len() < ANNOUNCED_PER_RUMOR
+                    && cx.table.has_ttl(&key);
                 let is_wanted = size <= SMALL_RECORD || is_urgent || !batch.packer.is_lazy;
                 if is_wanted && SHARED_ITEM_BYTES + key.len() + size <= room {
                     put_shared(&mut batch.shared, &key, record, cx.now);

@@ -263,8 +263,11 @@ impl Server {
             && let Some(index) = self.answers.iter().position(|(_, answer)| answer.is_due(cx.now))
             && let Some((request, mut answer)) = self.answers.remove(index)
         {
-            let is_late = answer.next_deadline().is_some_and(|due| cx.now - due > LONGEST_WAIT);
-            if is_late && cx.estimate(request.path.peer()).is_remote() {
+            let path = cx.estimate(request.path.peer());
+            // On a long path, even a fast uplink needs a few round trips to open its window.
+            let longest_wait = LONGEST_WAIT + path.base() * 2;
+            let is_late = answer.next_deadline().is_some_and(|due| cx.now - due > longest_wait);
+            if is_late && path.is_remote() {
                 self.scarce_until = cx.now + SCARCE_FOR;
             }
             let before = cx.stats.bytes_sent;

@@ -11,6 +11,8 @@ use crate::protocol::serve::{LONGEST_WAIT, Request};
 
 /// A member keeps its reservations while it uses one part in this many of the uplink.
 const SMALLEST_SHARE: u32 = 8;
+/// One that will pass the data on to its site first gets this many round trips to open its window.
+const SLOW_START: u32 = 4;
 
 /// What a request is about. Subjects take turns in the order of this type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,7 +92,10 @@ impl Reservations {
                 _ => cx.estimate(peer).timeout(Duration::ZERO, 0),
             };
             if reservation.audience == Audience::Everyone {
-                let earned = cx.uplink.sending_time(cx.now, bytes) * SMALLEST_SHARE;
+                let is_starting =
+                    cx.now - reservation.since < cx.estimate(peer).round_trip() * SLOW_START;
+                let share = cx.uplink.sending_time(cx.now, bytes) * SMALLEST_SHARE;
+                let earned = if is_starting && request.limit.site != 0 { patience } else { share };
                 reservation.until = (reservation.until.max(cx.now) + earned).min(cx.now + patience);
             } else if reservation.subject == request.subject() && request.is_slow() {
                 // No other member would be faster, and this node can't see the link's queue.
