@@ -38,8 +38,9 @@ const MAX_ANSWERS: usize = 1_024;
 const MIN_ANSWER: usize = 4;
 /// The limit on the total size of all snapshots, in full maps.
 const SNAPSHOT_MAPS: usize = 4;
-/// An uplink that holds up an answer to a remote member for this long is scarce, whatever its pings
-/// say. Like CoDel (RFC 8289), this goes by the time in the queue.
+/// An uplink that holds up an answer to a remote member for this long, plus two round trips, is
+/// scarce, whatever its pings say. Like CoDel (RFC 8289), this goes by the time in the queue. The
+/// path to a site has to stay slow for this long too.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 /// Reservations shorten the queue, so a short one doesn't show that the uplink has become faster.
 const SCARCE_FOR: Duration = Duration::from_secs(300);

@@ -9,7 +9,8 @@ use crate::protocol::transfer::running::Transfer;
 use crate::protocol::wire::{MAX_SITE, generation_hash, seed_hash};
 
 /// Names the members that share this node's way to `server`: after their zone if that is one local
-/// network, and otherwise after the lowest of their addresses. Returns 0 if there are none.
+/// network, and otherwise after the lowest of their addresses. Returns 0 if there are none, or if
+/// the server is among them.
 pub(super) fn site(cx: &Context, server: PeerAddr) -> u16 {
     if cx.estimate(server).is_local() {
         return 0;
