@@ -12,6 +12,7 @@
 //! | `remote` | | a slow member writes and publishes, instead of one on the LAN |
 //! | `import`, `large`, `burst` | 0 | once: 200-byte shared keys, 60 kB values, messages |
 //! | `many` | 0 | once: 200-byte values in the writer's own map |
+//! | `leases` | 0 | 200-byte shared keys with a TTL of 30 s, which the writer renews every 10 s |
 //! | `outage`, `join` | | the last member is offline for so many seconds, or restarts |
 //! | `for`, `seed` | 120, 1 | seconds of measurement after that |
 //! | `trace` | | prints everything that happens meanwhile |
@@ -21,7 +22,7 @@
 //! | caught up | seconds until all members have everything from before the end of the event |
 //! | got, missed | the share of the messages that the last member at another site got, and its notices |
 //! | p50, p99, LAN | the delay of messages in ms: at that member, and the p99 on the LAN |
-//! | lapsed | seconds for which a member lacked the publisher's key with a TTL of 30 s |
+//! | lapsed | seconds for which a member lacked one of those, or such a key of the writer's own |
 //! | false | reports of members as failed, other than for the outage |
 //! | kB/s | what the last member received in the last 20 s |
 //! | sent | the kB that the writer sent until all had caught up |
@@ -53,6 +54,8 @@ pub const TABLE: &[&str] = &[
     "import=1000",
     "import=1000,rtt=1500",
     "import=1000,remote",
+    "import=5000,leases=100",
+    "import=5000,slow=4,site=4,zones",
     "large=10",
     "large=10,slow=4,site=4,zones",
     "large=10,slow=4,site=4,zones,remote",
@@ -218,10 +221,11 @@ impl<'a> Run<'a> {
         let large = self.settings.number("large", 0) as usize;
         let many = self.settings.number("many", 0) as usize;
         let imported = self.settings.number("import", 0) as usize;
+        let leases = self.settings.number("leases", 0) as usize;
         self.members.iter().all(|Member { node, latest, .. }| {
             *latest >= messages
                 && node.health().is_ready()
-                && node.stats().shared_keys == imported
+                && node.stats().shared_keys == imported + leases
                 && node.find("large/").len() == large
                 && (many == 0
                     || node.get(self.writer.addr(), &format!("many/{}", many - 1)).is_some())
@@ -233,14 +237,10 @@ impl<'a> Run<'a> {
         for _ in 0..time.as_millis() {
             let millis = self.sim.elapsed().as_millis();
             if millis.is_multiple_of(10_000) {
-                let lease = SetOptions::new().ttl(SECOND * 30);
-                self.writer.set_with("lease", "10.0.0.1:80", lease).expect("room");
+                self.renew_leases();
             }
             if millis.is_multiple_of(1_000) && millis > 60_000 {
-                let lacks_lease = |Member { node, .. }: &Member| {
-                    node.health().is_ready() && node.get(self.writer.addr(), "lease").is_none()
-                };
-                self.lapsed += u64::from(self.members.iter().any(lacks_lease));
+                self.lapsed += u64::from(self.members.iter().any(|it| self.lacks_lease(&it.node)));
             }
             if millis.is_multiple_of(100) && is_done(self) {
                 return true;
@@ -253,6 +253,28 @@ impl<'a> Run<'a> {
             }
         }
         false
+    }
+
+    fn renew_leases(&self) {
+        let lease = SetOptions::new().ttl(SECOND * 30);
+        self.writer.set_with("lease", "10.0.0.1:80", lease).expect("room");
+        let table = SharedKeys::new(&self.writer).expect("a running node");
+        for key in self.shared_leases() {
+            table.set_with(&key, &"x".repeat(200), lease).expect("room");
+        }
+    }
+
+    fn shared_leases(&self) -> impl Iterator<Item = String> {
+        (0..self.settings.number("leases", 0)).map(|number| format!("lease/{number}"))
+    }
+
+    fn lacks_lease(&self, node: &Node) -> bool {
+        if !node.health().is_ready() {
+            return false;
+        }
+        let table = SharedKeys::new(node).expect("a running node");
+        node.get(self.writer.addr(), "lease").is_none()
+            || self.shared_leases().any(|key| table.get(&key).is_none())
     }
 
     fn publish(&mut self) {

@@ -3,6 +3,9 @@
 //! A link is *eager* while it has room, and carries the changes themselves. It turns *lazy* when
 //! its path is congested or its peer is behind, and then only announces them, as in Plumtree. The
 //! peer fetches one copy of each, instead of getting one from every neighbor.
+//!
+//! Shared keys are announced one by one, so an import needs flow control. A peer that has enough to
+//! pull pauses the announcements, like a closed window in TCP (RFC 9293, section 3.8.6.1).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -55,6 +58,8 @@ pub(crate) struct Lag {
     pub(crate) is_behind: bool,
     /// Whether it is behind on that peer's own map.
     pub(crate) is_behind_receiver: bool,
+    /// Whether it has many of that peer's shared keys to pull, and needs no more announcements yet.
+    pub(crate) is_pulling: bool,
 }
 
 /// A rumor that the neighbor hasn't acked yet.
@@ -118,6 +123,10 @@ pub(super) struct Link {
     lag_until: Instant,
     /// Until this time, the neighbor's link counts as full.
     congested_until: Instant,
+    /// When to continue an import, in case the neighbor's request to do so is lost.
+    resume_at: Option<Instant>,
+    /// Whether this node has asked the neighbor to pause an import.
+    has_paused_neighbor: bool,
 }
 
 impl Link {
@@ -141,6 +150,8 @@ impl Link {
             lag: Lag::default(),
             lag_until: cx.now,
             congested_until: Instant::ZERO,
+            resume_at: None,
+            has_paused_neighbor: false,
         }
     }
 
@@ -246,6 +257,7 @@ impl Link {
             || cx.uplink.is_saturated(now);
         if is_lazy {
             self.next_announcement = now + estimate.round_trip() * 2;
+            self.queue.skip_around(&mut cx.rng);
         }
         let ack_tenths = self.ack_tenths(estimate.outgoing.size());
         let batch = self.queue.take(cx, due, is_lazy);
@@ -314,7 +326,8 @@ impl Link {
         let needs_reminder = lag.is_behind
             && self.role == Role::Neighbor
             && cx.now - self.last_sent >= BACKLOG_AFTER / 2;
-        if is_due || needs_reminder {
+        let wants_more = self.has_paused_neighbor && !lag.is_pulling;
+        if is_due || needs_reminder || wants_more {
             self.send_with_acks(cx, Rumor::default(), lag);
         }
     }
@@ -326,9 +339,11 @@ impl Link {
         }
         self.ack_at = None;
         self.last_sent = cx.now;
-        let Lag { is_behind, is_behind_receiver } = lag;
+        let Lag { is_behind, is_behind_receiver, is_pulling } = lag;
+        self.has_paused_neighbor = is_pulling;
         let is_congested = cx.now < cx.downlink_full_until;
-        let rumor = Rumor { is_behind, is_behind_receiver, is_congested, acks: &acks, ..rumor };
+        let rumor =
+            Rumor { is_behind, is_behind_receiver, is_congested, is_pulling, acks: &acks, ..rumor };
         cx.send(&cx.path_to(self.peer), &Message::Rumor(rumor))
     }
 
@@ -340,14 +355,16 @@ impl Link {
             let due = now + ack_delay(rumor.ack_tenths);
             self.ack_at = Some(self.ack_at.map_or(due, |earlier| earlier.min(due)));
         }
-        let Rumor { is_behind, is_behind_receiver, .. } = *rumor;
-        self.lag = Lag { is_behind, is_behind_receiver };
+        let Rumor { is_behind, is_behind_receiver, is_pulling, .. } = *rumor;
+        self.lag = Lag { is_behind, is_behind_receiver, is_pulling };
         if is_behind {
             // A neighbor only repeats this when something wakes it, such as an answer.
             self.lag_until = now + BACKLOG_AFTER + cx.estimate(self.peer).base();
         }
         let cycle = || cx.estimate(self.peer).congestion_cycle();
         self.congested_until = if rumor.is_congested { now + cycle() } else { now };
+        self.resume_at = is_pulling.then(|| now + cycle());
+        self.queue.is_import_paused = is_pulling;
         for (id, delay) in rumor.acks().flatten() {
             self.handle_ack(cx, id, delay);
         }
@@ -380,7 +397,7 @@ impl Link {
         let first = in_flight.min_by_key(|sent| sent.at + sent.ack_delay);
         let timeout_at =
             first.map(|sent| sent.at + cx.estimate(self.peer).timeout(sent.ack_delay, 0));
-        [timeout_at, self.ack_at].into_iter().flatten().min()
+        [timeout_at, self.ack_at, self.resume_at].into_iter().flatten().min()
     }
 
     /// Queues changes again if their acks are overdue.
@@ -388,6 +405,9 @@ impl Link {
         let now = cx.now;
         if self.next_deadline(cx).is_none_or(|due| now < due) {
             return;
+        }
+        if self.resume_at.take_if(|at| *at <= now).is_some() {
+            self.queue.is_import_paused = false;
         }
         let before = cx.estimate(self.peer);
         for sent in &mut self.sent {

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use fastrand::Rng;
+
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
@@ -56,6 +58,8 @@ pub(super) struct Queue {
     /// The owner whose map was sent last. Owners take turns in address order.
     last: Option<PeerAddr>,
     lasting: SharedKeys,
+    /// Whether the lasting keys have to wait until the receiver has pulled the earlier ones.
+    pub(super) is_import_paused: bool,
     /// The shared keys with a TTL have a line of their own, or they would expire behind an import.
     expiring: SharedKeys,
     /// Counts the rumors. The kinds of changes take turns going first, so that none can starve.
@@ -86,11 +90,7 @@ impl SharedKeys {
             let before = batch.shared.len();
             if let Some(record) = cx.table.get(&key) {
                 let size = record.encoded().len();
-                // A key could expire while its renewal waits to be fetched over a slow uplink.
-                let is_urgent = cx.has_slow_link
-                    && self.keys.len() < ANNOUNCED_PER_RUMOR
-                    && cx.table.has_ttl(&key);
-                let is_wanted = size <= SMALL_RECORD || is_urgent || !batch.packer.is_lazy;
+                let is_wanted = size <= SMALL_RECORD || !batch.packer.is_lazy;
                 if is_wanted && SHARED_ITEM_BYTES + key.len() + size <= room {
                     put_shared(&mut batch.shared, &key, record, cx.now);
                 } else {
@@ -143,8 +143,19 @@ impl Queue {
         self.shared_keys() > 0
     }
 
+    /// The number of shared keys that may be sent now.
     fn shared_keys(&self) -> usize {
-        self.lasting.keys.len() + self.expiring.keys.len()
+        let lasting = if self.is_import_paused { 0 } else { self.lasting.keys.len() };
+        lasting + self.expiring.keys.len()
+    }
+
+    /// Continues an import at a random key. Links that cross the same bottleneck then carry
+    /// different keys, like the peers in BitTorrent (Cohen 2003, section 2.4).
+    pub(super) fn skip_around(&mut self, rng: &mut Rng) {
+        let SharedKeys { keys, last } = &mut self.lasting;
+        if keys.len() > ANNOUNCED_PER_RUMOR && !self.is_import_paused {
+            *last = keys.keys().nth(rng.usize(..keys.len())).cloned();
+        }
     }
 
     /// Whether any of the queued changes are due.
@@ -171,6 +182,7 @@ impl Queue {
 
     pub(super) fn add(&mut self, cx: &Context, item: Item) {
         let is_full = self.records.len() >= MAX_RECORDS;
+        let shared_keys = self.lasting.keys.len() + self.expiring.keys.len();
         match item {
             Item::Record(_) if is_full => {}
             Item::Record(peer) => {
@@ -183,7 +195,7 @@ impl Queue {
                 *queued_from = from.min(*queued_from);
             }
             // Any more are left to anti-entropy too.
-            Item::Shared(_) if self.shared_keys() >= cx.config.limits.shared_keys() => {}
+            Item::Shared(_) if shared_keys >= cx.config.limits.shared_keys() => {}
             Item::Shared(key) => {
                 self.skip_shared(&key);
                 let has_ttl = cx.table.has_ttl(&key);
@@ -275,6 +287,9 @@ impl Queue {
     }
 
     fn put_shared(&mut self, cx: &Context, batch: &mut Batch) {
+        if self.is_import_paused {
+            return self.expiring.put(cx, batch);
+        }
         let mut lines = [&mut self.expiring, &mut self.lasting];
         lines.rotate_left(usize::from(self.turn / 2));
         for line in lines {

@@ -675,6 +675,7 @@ impl Core {
         let lag = |cx: &Context, peer| Lag {
             is_behind: is_serving_late || self.transfers.is_behind_for(cx, peer),
             is_behind_receiver: self.transfers.is_behind_on(now, peer),
+            is_pulling: self.repair.has_enough_to_pull(peer),
         };
         self.broadcast.flush(&mut self.cx, &lag);
         if self.is_overloaded() {

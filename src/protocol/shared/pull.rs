@@ -135,8 +135,14 @@ pub(super) struct Pull {
     listing: Option<Listing>,
     partial: Option<Partial>,
     pages: usize,
+    /// The table's number of changes after the last page.
+    last_changes: u64,
+    /// Whether that page has brought at least as much as all other sources meanwhile.
+    pub(super) is_main_source: bool,
     /// Whether other members may be missing the records too.
     is_recent: bool,
+    /// Whether a page of the listing has arrived since the last request.
+    has_just_listed: bool,
     is_broken: bool,
     has_given_up: bool,
 }
@@ -154,7 +160,10 @@ impl Pull {
             listing: None,
             partial: None,
             pages: 0,
+            last_changes: 0,
+            is_main_source: false,
             is_recent: true,
+            has_just_listed: false,
             is_broken: false,
             has_given_up: false,
         }
@@ -165,7 +174,12 @@ impl Pull {
     pub(super) fn of_table(server: Path, table: &Table, since: u64, is_recent: bool) -> Pull {
         let whole_buckets = table.bucket_sums((None, None)).map(|sum| sum == 0);
         let listing = Listing { since, whole_buckets, after: None, until: None };
-        Pull { listing: Some(listing), is_recent, ..Pull::of_records(server) }
+        Pull {
+            listing: Some(listing),
+            is_recent,
+            last_changes: table.changes(),
+            ..Pull::of_records(server)
+        }
     }
 
     /// Whether the pull would be much better off with another server.
@@ -209,6 +223,11 @@ impl Pull {
 
     pub(super) fn want(&mut self, key: Key, id: RecordId) {
         self.wanted.insert(key, id);
+    }
+
+    /// Whether a long comparison is between two pages, and can fetch other records first.
+    pub(super) fn is_between_pages(&self) -> bool {
+        self.has_just_listed && self.listing.is_some() && !self.requests.is_pending()
     }
 
     pub(super) fn wants(&self, key: &str) -> bool {
@@ -318,16 +337,26 @@ impl Pull {
         if self.has_given_up {
             return Status::Failed;
         }
+        self.has_just_listed = false;
         let query = self.next_query(&cx.table, cx.room());
-        let most = cx.config.limits.transfer_datagrams / MAX_PULLS;
-        // There are only a few pulls, so they get their share without waiting for room.
-        let share = MIN_WINDOW.max(cx.estimate(self.server.peer()).incoming.size() / MAX_PULLS);
-        let room = Requests::room(cx, self.server.peer()).max(share / SAFE_DATAGRAM);
-        let (id, limit) = self.requests.begin(cx, self.server.peer(), room.min(most));
+        let datagrams = self.datagrams(cx, is_urgent);
+        let (id, limit) = self.requests.begin(cx, self.server.peer(), datagrams);
         let is_exempt = is_urgent || !self.server.is_validated;
         let limit = AnswerLimit { is_exempt, ..limit };
         cx.send_request(&self.server, &Message::Pull(wire::Pull { id, limit, query: &query }));
         Status::Running
+    }
+
+    /// How many datagrams to ask for. There are only a few pulls, so each gets its share without
+    /// waiting for room. On a slow link, a routine comparison only takes more while it is the
+    /// main source of news.
+    fn datagrams(&self, cx: &Context, is_urgent: bool) -> usize {
+        let path = cx.estimate(self.server.peer());
+        let share = MIN_WINDOW.max(path.incoming.size() / MAX_PULLS) / SAFE_DATAGRAM;
+        let is_routine = !is_urgent && self.listing.is_some();
+        let holds_back = is_routine && !self.is_main_source && path.is_narrow(cx.now);
+        let room = if holds_back { 0 } else { Requests::room(cx, self.server.peer()) };
+        room.max(share).min(cx.config.limits.transfer_datagrams / MAX_PULLS)
     }
 
     /// Frees the room that the last request took. Call it before dropping the pull.
@@ -386,6 +415,7 @@ impl Pull {
         }
         self.findings.is_joining |= page.is_joining;
         self.pages += 1;
+        let from_others = (cx.table.changes() - self.last_changes) as usize;
         let mut last_key = "";
         let mut items = 0;
         let mut useless = 0;
@@ -396,9 +426,12 @@ impl Pull {
                 useless += 1;
             }
         }
+        self.is_main_source = items - useless >= from_others;
+        self.last_changes = cx.table.changes();
         let wasted = page.items.len() / items.max(1) * useless;
         self.findings.wasted_bytes = self.findings.wasted_bytes.saturating_add(wasted);
 
+        self.has_just_listed = self.asked_up_to.is_none();
         if let Some(asked_up_to) = self.asked_up_to.take() {
             let answered_up_to = if page.is_last { &asked_up_to } else { last_key };
             self.drop_settled(&cx.table, answered_up_to);

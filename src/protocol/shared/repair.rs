@@ -306,6 +306,12 @@ impl Repair {
         is_comparing || lacks_table
     }
 
+    /// Whether a peer has announced enough records for the next two pulls.
+    pub(crate) fn has_enough_to_pull(&self, peer: PeerAddr) -> bool {
+        let mut announced = self.announced.iter().filter(|it| it.source.peer() == peer);
+        announced.nth(2 * RECORDS_PER_PULL).is_some()
+    }
+
     /// Whether the last comparison found more shared keys than fit in this node's memory.
     pub(crate) fn is_over_limit(&self) -> bool {
         self.is_over_limit
@@ -417,6 +423,9 @@ impl Repair {
             let is_urgent = self.is_urgent(&self.running[index]);
             let is_in_the_way = self.is_in_the_way(&self.running[index]);
             let Running { pull, candidate } = &mut self.running[index];
+            if pull.is_between_pages() && !cx.awaits_table {
+                add_announced(pull, &mut self.announced, &cx.table);
+            }
             // A routine comparison leaves a busy peer to those who know what they need from it.
             let yields = candidate.is_some() && !is_urgent && pull.was_turned_away();
             let status =
@@ -504,7 +513,9 @@ impl Repair {
             }
             // What a newcomer lacks is no news to anyone else.
             let is_recent = cx.has_joined && self.has_compared;
-            let pull = Pull::of_table(candidate.path, &cx.table, candidate.since(), is_recent);
+            let mut pull = Pull::of_table(candidate.path, &cx.table, candidate.since(), is_recent);
+            pull.is_main_source =
+                self.quiet_intervals > 0 && self.last_changes == cx.table.changes();
             self.running.push(Running { pull, candidate: Some(candidate) });
         }
     }
@@ -558,6 +569,20 @@ impl Candidate {
     fn is_whole(&self) -> bool {
         self.since() == 0
     }
+}
+
+/// Has a comparison fetch the next records that its server has announced. They would otherwise
+/// wait for its end, and might expire.
+fn add_announced(pull: &mut Pull, announced: &mut VecDeque<Announced>, table: &Table) {
+    let mut count = 0;
+    announced.retain(|Announced { key, id, source }| {
+        let has_to_wait = count == RECORDS_PER_PULL || source.to != pull.server.to;
+        if !has_to_wait && id.is_missing_from(table, key) {
+            pull.want(key.clone(), *id);
+            count += 1;
+        }
+        has_to_wait
+    });
 }
 
 /// Whether a table with this sum is known to have nothing that `table` lacks.

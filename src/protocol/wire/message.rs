@@ -30,6 +30,7 @@ const PING_RELAY: u64 = 2;
 const RUMOR_BEHIND: u64 = 1;
 const RUMOR_BEHIND_RECEIVER: u64 = 32;
 const RUMOR_CONGESTED: u64 = 64;
+const RUMOR_PULLING: u64 = 128;
 // Digest flags.
 const DIGEST_SNAPSHOT: u64 = 1;
 const DIGEST_LASTING: u64 = 2;
@@ -103,6 +104,8 @@ pub struct Rumor<'a> {
     pub is_behind_receiver: bool,
     /// Whether what the sender is fetching fills its link, so that it only wants announcements.
     pub is_congested: bool,
+    /// Whether the sender still has to pull many shared keys that the receiver has announced.
+    pub is_pulling: bool,
     /// How long the ack may wait, in tenths of a second, 0 to 15. The receiver may always take its
     /// default delay.
     pub ack_tenths: u8,
@@ -354,7 +357,8 @@ impl<'a> Message<'a> {
                 let flags = flag(RUMOR_BEHIND, rumor.is_behind)
                     | (u64::from(rumor.ack_tenths) << 1)
                     | flag(RUMOR_BEHIND_RECEIVER, rumor.is_behind_receiver)
-                    | flag(RUMOR_CONGESTED, rumor.is_congested);
+                    | flag(RUMOR_CONGESTED, rumor.is_congested)
+                    | flag(RUMOR_PULLING, rumor.is_pulling);
                 out.put_uints(&[id.into(), flags]);
                 out.put_bin(acks);
                 out.put_bin(records);
@@ -600,6 +604,7 @@ impl<'a> Rumor<'a> {
             is_behind: flags & RUMOR_BEHIND != 0,
             is_behind_receiver: flags & RUMOR_BEHIND_RECEIVER != 0,
             is_congested: flags & RUMOR_CONGESTED != 0,
+            is_pulling: flags & RUMOR_PULLING != 0,
             ack_tenths: ((flags >> 1) & 0b1111) as u8,
             acks: reader.bin()?,
             records: reader.bin()?,

@@ -244,6 +244,26 @@ fn cluster_with_a_shop(sim: &Sim) -> Vec<Member> {
     cluster(sim, 14)
 }
 
+/// One copy takes 40 seconds, and announcing every key on every link would take as long again.
+#[test]
+#[ignore = "slow"]
+fn import_does_not_cross_a_shared_link_for_each_reader() {
+    for writer in [0, 8] {
+        let sim = Sim::new(1);
+        put_behind_modem(&sim, 5, ms(50));
+        for number in 6..9 {
+            sim.engine().share_links(addr(number).into(), addr(5).into());
+        }
+        let zone = |number| if number < 5 { "center" } else { "shop" };
+        let builder = |number| Node::builder().bind(addr(number)).seed(addr(0)).zone(zone(number));
+        let members: Vec<_> = (0..9).map(|number| Member::join(&sim, builder(number))).collect();
+        sim.run_for(secs(30));
+        import(&members[writer], 5_000, 200);
+        let has_all = |member: &Member| member.node.stats().shared_keys == 5_000;
+        assert!(sim.run_until(secs(100), || members.iter().all(has_all)), "writer {writer}");
+    }
+}
+
 /// One copy takes 20 seconds.
 #[test]
 fn large_values_do_not_cross_a_shared_link_for_each_reader() {
@@ -418,7 +438,7 @@ fn many_subscribers_share_a_distant_publishers_uplink() {
 
 #[test]
 fn shared_leases_are_renewed_during_an_import() {
-    for (writer, reader, count, size) in [(0, 5, 50, 200), (5, 0, 50, 20), (5, 0, 10, 300)] {
+    for (writer, reader, count, size) in [(0, 5, 50, 200), (5, 0, 50, 20), (5, 0, 50, 300)] {
         let sim = Sim::new(1);
         let members = mixed_cluster(&sim, 5, 1);
         let leases: Vec<String> = (0..count).map(|number| format!("lease/{number}")).collect();
