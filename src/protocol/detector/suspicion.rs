@@ -8,7 +8,8 @@
 //! A region that comes back after an outage reports all other members as failed at the same time.
 //! Nearby members refute this quickly, but distant ones may need more than three average rounds, so
 //! a node extends a suspicion if other reports have just proved false. It does the same for a
-//! member that it has only just heard of.
+//! member that it has only just heard of, and while it sees a long queue that the refutation might
+//! be waiting in (local health awareness, as in Lifeguard: Dadgar, Phillips, Currey 2018).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
+use crate::protocol::path::MAX_BACKOFF;
 use crate::protocol::state::Members;
 
 const ROUNDS: u32 = 3;
@@ -28,6 +30,8 @@ const MIN_ROUND: Duration = Duration::from_millis(25);
 /// How much a recent refutation extends other suspicions, and how recent it has to be. This covers
 /// a few round trips around the world.
 const EXTENSION: Duration = Duration::from_secs(1);
+/// The extension while a path is congested. A report and its refutation may each wait in a queue.
+const QUEUE_EXTENSION: Duration = MAX_BACKOFF.saturating_mul(2);
 
 #[derive(Debug)]
 struct Suspicion {
@@ -69,6 +73,13 @@ fn round_with(cx: &Context, suspect: PeerAddr) -> Duration {
 /// Whether a suspect could be at any distance, and the application doesn't rely on it yet.
 fn is_unmeasured_newcomer(cx: &Context, suspect: PeerAddr) -> bool {
     !cx.members.is_listed_alive(suspect) && cx.estimate(suspect).current().is_none()
+}
+
+/// Whether a suspect could be behind a link that is congested right now.
+fn may_be_behind_queue(cx: &Context, suspect: PeerAddr) -> bool {
+    let mut paths = cx.estimates.iter().map(|(_, path)| path);
+    !cx.estimate(suspect).is_local()
+        && paths.any(|path| path.is_remote() && path.is_congested(cx.now))
 }
 
 impl Suspicions {
@@ -130,9 +141,10 @@ impl Suspicions {
                 continue;
             }
             let may_be_distant = awake < self.extends_until || is_unmeasured_newcomer(cx, peer);
-            if may_be_distant && !suspicion.is_extended {
+            let may_be_queued = may_be_behind_queue(cx, peer);
+            if (may_be_distant || may_be_queued) && !suspicion.is_extended {
                 suspicion.is_extended = true;
-                suspicion.due = awake + EXTENSION;
+                suspicion.due = awake + if may_be_queued { QUEUE_EXTENSION } else { EXTENSION };
             } else {
                 failed.push(peer);
             }

@@ -24,7 +24,7 @@ pub(crate) const LOCAL_ROUND_TRIP: Duration = Duration::from_millis(5);
 const SHARED_INCOMING: usize = 6 * SAFE_DATAGRAM;
 /// The backoff ends here, or at twice the timeout if that is longer. It is also how long a queue
 /// gets to drain, unless [`PATIENCE`] round trips are longer.
-pub(super) const MAX_BACKOFF: Duration = Duration::from_secs(2);
+pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// No timeout is longer, however late some answers were (RFC 6298, section 2.5).
 const MAX_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many round trips a queue gets to drain.

@@ -23,7 +23,7 @@ use siphasher::sip::SipHasher13;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 
-pub(super) use estimate::{Estimate, Estimates, LOCAL_ROUND_TRIP, is_much_longer};
+pub(super) use estimate::{Estimate, Estimates, LOCAL_ROUND_TRIP, MAX_BACKOFF, is_much_longer};
 pub(super) use round_trip::{MIN_LATENESS, RoundTrip};
 pub(super) use uplink::Uplink;
 pub(super) use window::{Delays, Flight, MIN_WINDOW};

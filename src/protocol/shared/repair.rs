@@ -414,7 +414,8 @@ impl Repair {
         if let Some(old) = self.waiting.iter_mut().find(is_same) {
             *old = Candidate { added: old.added, ..new };
         } else if self.waiting.len() < MAX_WAITING {
-            self.waiting.push(new);
+            let goes_first = new.is_established && self.complete_at.is_none();
+            self.waiting.insert(if goes_first { 0 } else { self.waiting.len() }, new);
         }
     }
 
@@ -491,8 +492,9 @@ impl Repair {
     /// Finishes with a peer if there is no need to compare, and returns whether it did.
     fn settle(&mut self, cx: &mut Context, candidate: &Candidate) -> bool {
         if !has_all_of(&cx.table, candidate.sum) {
-            // One established member's table is enough for the first join.
-            return candidate.is_established && !cx.has_joined && self.complete_at.is_some();
+            // One established member's table is enough for the first join. Whatever else the
+            // other newcomers have saved arrives once they have joined too.
+            return candidate.handover.is_none() && !cx.has_joined && self.complete_at.is_some();
         }
         self.note_complete(candidate);
         if let Some(Handover { changes, .. }) = candidate.handover {
