@@ -166,6 +166,8 @@ impl Suspicions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::member::MemberState;
+    use crate::protocol::membership;
 
     #[test]
     fn distant_suspect_gets_longer_rounds_than_the_average_member() {
@@ -180,5 +182,28 @@ mod tests {
             (suspicions.next_deadline().unwrap() - cx.awake).as_millis()
         });
         assert_eq!(rounds, [110, 900]);
+    }
+
+    #[test]
+    fn suspicion_outlasts_a_queue_on_another_path() {
+        let lengths = [50, 900].map(|round_trip| {
+            let cx = &mut Context::with_peers(2);
+            let Context { now, awake, .. } = *cx;
+            let [other, suspect] = [0, 1].map(|index| cx.members.alive()[index]);
+            for millis in [50, round_trip, round_trip, round_trip] {
+                cx.estimate_mut(other).sample(now, Duration::from_millis(millis));
+            }
+            cx.estimate_mut(suspect).sample(now, Duration::from_millis(50));
+            let status = cx.members.get(suspect).unwrap().status();
+            membership::set_status(cx, suspect, status.with(MemberState::Failed));
+            let mut suspicions = Suspicions::default();
+            suspicions.begin(cx, suspect);
+            while let Some(due) = suspicions.next_deadline() {
+                cx.awake = due;
+                suspicions.handle_deadline(cx, |_| false);
+            }
+            cx.awake - awake
+        });
+        assert_eq!(lengths[1] - lengths[0], Duration::from_secs(4));
     }
 }

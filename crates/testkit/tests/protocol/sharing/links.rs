@@ -76,7 +76,7 @@ fn import_ends_in_a_time_that_fits_the_link() {
 }
 
 #[test]
-fn fast_newcomer_does_not_wait_for_a_slow_newcomers_table() {
+fn newcomer_that_has_the_table_leaves_a_slow_newcomer_alone() {
     let sim = Sim::new(1);
     let members = cluster(&sim, 2);
     import(&members[0], 10_000, 100);
@@ -85,8 +85,12 @@ fn fast_newcomer_does_not_wait_for_a_slow_newcomers_table() {
     let slow = start(3);
     assert!(sim.run_until(secs(90), || slow.stats().shared_keys > 7_000));
     sim.set_links(addr(2).into(), Link::UNLIMITED.with_delay(ms(50)), Link::UNLIMITED);
+    let before = slow.stats().bytes_sent;
     let fast = start(2);
     assert!(sim.run_until(secs(5), || fast.health().is_ready()));
+    sim.run_for(secs(10));
+    let sent = slow.stats().bytes_sent - before;
+    assert!(sent < 60_000, "{sent}");
 }
 
 /// The bytes that a slow member receives to catch up, after it has missed 160 writes that are
@@ -276,21 +280,6 @@ fn import_does_not_cross_a_shared_link_for_each_reader() {
         let has_all = |member: &Member| member.node.stats().shared_keys == 5_000;
         assert!(sim.run_until(secs(100), || members.iter().all(has_all)), "writer {writer}");
     }
-}
-
-/// Nobody has measured the link yet, so the first windows of all members fill its queue together.
-#[test]
-fn first_burst_on_a_shared_link_causes_no_failure() {
-    let sim = Sim::new(1);
-    put_behind_modem(&sim, 5, ms(50));
-    for number in 6..8 {
-        sim.engine().share_links(addr(number).into(), addr(5).into());
-    }
-    let members = cluster(&sim, 8);
-    sim.run_for(secs(30));
-    import(&members[0], 1_000, 200);
-    sim.run_for(secs(20));
-    assert_eq!(failures(&members), 0);
 }
 
 /// One copy takes 20 seconds.
