@@ -130,19 +130,17 @@ pub(super) struct Pull {
     pub(super) findings: Findings,
     requests: Requests,
     wanted: SortedMap<Key, RecordId>,
+    /// The keys that were wanted before [`Pull::put_first`].
+    postponed: Option<SortedMap<Key, RecordId>>,
+    /// Whether a page has arrived since the last request, with nothing postponed.
+    has_had_turn: bool,
     /// The last of the wanted keys that the current query names.
     asked_up_to: Option<Key>,
     listing: Option<Listing>,
     partial: Option<Partial>,
     pages: usize,
-    /// The table's number of changes after the last page.
-    last_changes: u64,
-    /// Whether that page has brought at least as much as all other sources meanwhile.
-    pub(super) is_main_source: bool,
     /// Whether other members may be missing the records too.
     is_recent: bool,
-    /// Whether a page of the listing has arrived since the last request.
-    has_just_listed: bool,
     is_broken: bool,
     has_given_up: bool,
 }
@@ -156,14 +154,13 @@ impl Pull {
             findings: Findings::default(),
             requests: Requests::default(),
             wanted: SortedMap::new(),
+            postponed: None,
+            has_had_turn: false,
             asked_up_to: None,
             listing: None,
             partial: None,
             pages: 0,
-            last_changes: 0,
-            is_main_source: false,
             is_recent: true,
-            has_just_listed: false,
             is_broken: false,
             has_given_up: false,
         }
@@ -174,12 +171,7 @@ impl Pull {
     pub(super) fn of_table(server: Path, table: &Table, since: u64, is_recent: bool) -> Pull {
         let whole_buckets = table.bucket_sums((None, None)).map(|sum| sum == 0);
         let listing = Listing { since, whole_buckets, after: None, until: None };
-        Pull {
-            listing: Some(listing),
-            is_recent,
-            last_changes: table.changes(),
-            ..Pull::of_records(server)
-        }
+        Pull { listing: Some(listing), is_recent, ..Pull::of_records(server) }
     }
 
     /// Whether the pull would be much better off with another server.
@@ -190,6 +182,13 @@ impl Pull {
         let is_untried = path.current().is_none() && !path.is_silent();
         let is_faster = is_untried || path.throughput() > current.throughput() * 2.0;
         other != self.server.peer() && (self.is_stuck(cx) || (is_faster && self.pages > 0))
+    }
+
+    /// Whether asking another member for the same records would gain little.
+    pub(super) fn is_as_quick_as(&self, cx: &Context, other: PeerAddr) -> bool {
+        let is_farther =
+            cx.estimate(self.server.peer()).is_remote() && cx.estimate(other).is_local();
+        !self.is_queued() && !is_farther
     }
 
     fn is_stuck(&self, cx: &Context) -> bool {
@@ -214,6 +213,7 @@ impl Pull {
         *self = Pull {
             findings: Findings { has_moved: self.pages > 0, ..self.findings },
             wanted: std::mem::take(&mut self.wanted),
+            postponed: self.postponed.take(),
             listing: self.listing.take(),
             pages: self.pages,
             is_recent: self.is_recent,
@@ -225,13 +225,23 @@ impl Pull {
         self.wanted.insert(key, id);
     }
 
-    /// Whether a long comparison is between two pages, and can fetch other records first.
-    pub(super) fn is_between_pages(&self) -> bool {
-        self.has_just_listed && self.listing.is_some() && !self.requests.is_pending()
+    /// Whether the pull is between two pages, and can fetch other records first.
+    pub(super) fn can_be_interrupted(&self) -> bool {
+        self.has_had_turn && !self.is_complete() && !self.requests.is_pending()
+    }
+
+    /// Fetches a record before it goes on. See [`Pull::can_be_interrupted`].
+    pub(super) fn put_first(&mut self, key: Key, id: RecordId) {
+        self.postponed.get_or_insert_with(|| std::mem::take(&mut self.wanted));
+        self.want(key, id);
+    }
+
+    fn is_complete(&self) -> bool {
+        self.wanted.is_empty() && self.listing.is_none()
     }
 
     pub(super) fn wants(&self, key: &str) -> bool {
-        self.wanted.get(key).is_some()
+        self.postponed.iter().chain([&self.wanted]).any(|keys| keys.get(key).is_some())
     }
 
     pub(super) fn has_request(&self, id: u32) -> bool {
@@ -248,7 +258,7 @@ impl Pull {
     }
 
     /// Whether the peer is too busy to answer.
-    pub(super) fn is_queued(&self) -> bool {
+    fn is_queued(&self) -> bool {
         self.requests.is_queued()
     }
 
@@ -328,7 +338,7 @@ impl Pull {
         if self.is_broken || self.pages >= MAX_PAGES {
             return Status::Failed;
         }
-        if self.wanted.is_empty() && self.listing.is_none() {
+        if self.is_complete() {
             return Status::Complete;
         }
         if self.requests.is_pending() {
@@ -337,26 +347,17 @@ impl Pull {
         if self.has_given_up {
             return Status::Failed;
         }
-        self.has_just_listed = false;
+        self.has_had_turn = false;
         let query = self.next_query(&cx.table, cx.room());
-        let datagrams = self.datagrams(cx, is_urgent);
-        let (id, limit) = self.requests.begin(cx, self.server.peer(), datagrams);
+        let most = cx.config.limits.transfer_datagrams / MAX_PULLS;
+        // There are only a few pulls, so they get their share without waiting for room.
+        let share = MIN_WINDOW.max(cx.estimate(self.server.peer()).incoming.size() / MAX_PULLS);
+        let room = Requests::room(cx, self.server.peer()).max(share / SAFE_DATAGRAM);
+        let (id, limit) = self.requests.begin(cx, self.server.peer(), room.min(most));
         let is_exempt = is_urgent || !self.server.is_validated;
         let limit = AnswerLimit { is_exempt, ..limit };
         cx.send_request(&self.server, &Message::Pull(wire::Pull { id, limit, query: &query }));
         Status::Running
-    }
-
-    /// How many datagrams to ask for. There are only a few pulls, so each gets its share without
-    /// waiting for room. On a slow link, a routine comparison only takes more while it is the
-    /// main source of news.
-    fn datagrams(&self, cx: &Context, is_urgent: bool) -> usize {
-        let path = cx.estimate(self.server.peer());
-        let share = MIN_WINDOW.max(path.incoming.size() / MAX_PULLS) / SAFE_DATAGRAM;
-        let is_routine = !is_urgent && self.listing.is_some();
-        let holds_back = is_routine && !self.is_main_source && path.is_narrow(cx.now);
-        let room = if holds_back { 0 } else { Requests::room(cx, self.server.peer()) };
-        room.max(share).min(cx.config.limits.transfer_datagrams / MAX_PULLS)
     }
 
     /// Frees the room that the last request took. Call it before dropping the pull.
@@ -415,7 +416,7 @@ impl Pull {
         }
         self.findings.is_joining |= page.is_joining;
         self.pages += 1;
-        let from_others = (cx.table.changes() - self.last_changes) as usize;
+        self.has_had_turn = self.postponed.is_none();
         let mut last_key = "";
         let mut items = 0;
         let mut useless = 0;
@@ -426,15 +427,15 @@ impl Pull {
                 useless += 1;
             }
         }
-        self.is_main_source = items - useless >= from_others;
-        self.last_changes = cx.table.changes();
         let wasted = page.items.len() / items.max(1) * useless;
         self.findings.wasted_bytes = self.findings.wasted_bytes.saturating_add(wasted);
 
-        self.has_just_listed = self.asked_up_to.is_none();
         if let Some(asked_up_to) = self.asked_up_to.take() {
             let answered_up_to = if page.is_last { &asked_up_to } else { last_key };
             self.drop_settled(&cx.table, answered_up_to);
+            if self.wanted.is_empty() {
+                self.wanted = self.postponed.take().unwrap_or_default();
+            }
         } else if self.switch_to_whole_buckets(cx, page, last_key) {
             // The same keys are listed again.
             self.wanted = SortedMap::new();

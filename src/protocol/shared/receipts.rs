@@ -166,7 +166,11 @@ impl Receipts {
         if !self.is_waiting() {
             return true;
         }
-        if self.has_candidates(&cx.members) {
+        // Peers that fail in the middle of a handover may be back in a moment.
+        let is_interrupted = cx.members.alive().is_empty()
+            && !cx.members.in_state(MemberState::Failed).is_empty()
+            && cx.headway.as_ref().is_some_and(|it| it.continues(cx.now, Duration::ZERO));
+        if is_interrupted || self.has_candidates(&cx.members) {
             return false;
         }
         let successor_wait = (cx.config.interval * 2).max(Duration::from_secs(1));
@@ -238,5 +242,29 @@ pub(crate) fn not_replicated(members: &Members, key: &str) -> Error {
     Error::NotReplicated {
         key: key.to_owned(),
         failed_peer: failed.map(|peer| members.name(*peer).to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::headway::Headway;
+    use crate::protocol::membership;
+
+    #[test]
+    fn handover_that_was_making_progress_outlasts_a_short_outage() {
+        let cx = &mut Context::with_peers(1);
+        let began = cx.now;
+        let mut receipts = Receipts::default();
+        receipts.begin_departure(1);
+        let mut headway = Headway::new(began, &cx.table, cx.members.own().map());
+        headway.step(began + Duration::from_secs(10));
+        cx.headway = Some(headway);
+        membership::report(cx, cx.members.alive()[0], MemberState::Failed, None);
+        let gives_up = [15, 21].map(Duration::from_secs).map(|waited| {
+            cx.now = began + waited;
+            receipts.is_ready_to_leave(cx, waited)
+        });
+        assert_eq!(gives_up, [false, true]);
     }
 }

@@ -48,6 +48,8 @@ struct Announced {
     key: Key,
     id: RecordId,
     source: Path,
+    /// Whether the key has a TTL, or has just expired.
+    is_renewal: bool,
 }
 
 /// A peer to compare tables with.
@@ -129,9 +131,12 @@ impl Repair {
         // Any more are left to comparisons.
         let has_room = self.announced.len() < cx.config.limits.shared_keys();
         if id.is_missing_from(&cx.table, item.key) && has_room {
-            let announced = Announced { key: item.key.into(), id, source: cx.source(sender) };
+            let is_renewal = cx.table.get(item.key).is_some_and(|old| !old.is_permanent())
+                || cx.table.has_ttl(item.key);
+            let announced =
+                Announced { key: item.key.into(), id, source: cx.source(sender), is_renewal };
             // A renewal must arrive before the key expires.
-            if cx.table.has_ttl(item.key) {
+            if is_renewal {
                 self.announced.push_front(announced);
             } else {
                 self.announced.push_back(announced);
@@ -337,7 +342,7 @@ impl Repair {
             let is_joining = cx.awaits_table && self.first_fetch(cx).is_some();
             while !is_joining
                 && self.running.len() < MAX_PULLS
-                && let Some(pull) = self.take_announced(&cx.table)
+                && let Some(pull) = self.take_announced(cx)
             {
                 self.running.push(Running { pull, candidate: None });
             }
@@ -424,8 +429,8 @@ impl Repair {
             let is_urgent = self.is_urgent(&self.running[index]);
             let is_in_the_way = self.is_in_the_way(&self.running[index]);
             let Running { pull, candidate } = &mut self.running[index];
-            if pull.is_between_pages() && !cx.awaits_table {
-                add_announced(pull, &mut self.announced, &cx.table);
+            if pull.can_be_interrupted() && !cx.awaits_table {
+                put_renewals_first(pull, &mut self.announced, &cx.table);
             }
             // A routine comparison leaves a busy peer to those who know what they need from it.
             let yields = candidate.is_some() && !is_urgent && pull.was_turned_away();
@@ -515,25 +520,23 @@ impl Repair {
             }
             // What a newcomer lacks is no news to anyone else.
             let is_recent = cx.has_joined && self.has_compared;
-            let mut pull = Pull::of_table(candidate.path, &cx.table, candidate.since(), is_recent);
-            pull.is_main_source =
-                self.quiet_intervals > 0 && self.last_changes == cx.table.changes();
+            let pull = Pull::of_table(candidate.path, &cx.table, candidate.since(), is_recent);
             self.running.push(Running { pull, candidate: Some(candidate) });
         }
     }
 
     /// Prepares a pull for the first announced record that can be fetched now, along with others
     /// from the same peer.
-    fn take_announced(&mut self, table: &Table) -> Option<Pull> {
+    fn take_announced(&mut self, cx: &Context) -> Option<Pull> {
         let mut new: Option<Pull> = None;
         let mut count = 0;
-        self.announced.retain(|Announced { key, id, source }| {
+        self.announced.retain(|Announced { key, id, source, .. }| {
             let mut pulls = self.running.iter().map(|running| &running.pull);
             let has_to_wait = count == RECORDS_PER_PULL
                 || new.as_ref().is_some_and(|new| new.server.to != source.to)
                 || pulls.clone().any(|pull| pull.server.to == source.to)
-                || pulls.any(|pull| pull.wants(key) && !pull.is_queued());
-            if !has_to_wait && id.is_missing_from(table, key) {
+                || pulls.any(|pull| pull.wants(key) && pull.is_as_quick_as(cx, source.peer()));
+            if !has_to_wait && id.is_missing_from(&cx.table, key) {
                 new.get_or_insert_with(|| Pull::of_records(*source)).want(key.clone(), *id);
                 count += 1;
             }
@@ -573,17 +576,16 @@ impl Candidate {
     }
 }
 
-/// Has a comparison fetch the next records that its server has announced. They would otherwise
-/// wait for its end, and might expire.
-fn add_announced(pull: &mut Pull, announced: &mut VecDeque<Announced>, table: &Table) {
+/// Has a pull fetch the renewals that its server has announced, before their keys expire.
+fn put_renewals_first(pull: &mut Pull, announced: &mut VecDeque<Announced>, table: &Table) {
     let mut count = 0;
-    announced.retain(|Announced { key, id, source }| {
-        let has_to_wait = count == RECORDS_PER_PULL || source.to != pull.server.to;
-        if !has_to_wait && id.is_missing_from(table, key) {
-            pull.want(key.clone(), *id);
+    announced.retain(|Announced { key, id, source, is_renewal }| {
+        let goes_first = *is_renewal && source.to == pull.server.to && count < RECORDS_PER_PULL;
+        if goes_first && id.is_missing_from(table, key) {
+            pull.put_first(key.clone(), *id);
             count += 1;
         }
-        has_to_wait
+        !goes_first
     });
 }
 

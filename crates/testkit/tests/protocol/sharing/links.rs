@@ -476,6 +476,39 @@ fn shared_leases_are_renewed_during_an_import() {
 }
 
 #[test]
+fn shared_lease_is_renewed_during_an_import_of_large_values() {
+    let sim = Sim::new(1);
+    put_behind_modem(&sim, 4, ms(300));
+    let members = cluster(&sim, 5);
+    for second in 0..100 {
+        if second % 10 == 0 {
+            let options = SetOptions::new().ttl(secs(30));
+            members[4].shared.set_with("worker", &"x".repeat(2_000), options).unwrap();
+        }
+        if second == 15 {
+            import(&members[4], 200, 10_000);
+        }
+        sim.run_for(secs(1));
+        assert!(second < 5 || members[0].shared.get("worker").is_some(), "after {second} s");
+    }
+}
+
+#[test]
+fn members_on_the_lan_share_a_slow_members_import_at_once() {
+    let sim = Sim::new(1);
+    put_behind_modem(&sim, 4, secs(1));
+    sim.engine().share_links(addr(5).into(), addr(4).into());
+    let members = cluster(&sim, 6);
+    import(&members[4], 200, 5_000);
+    let counts = || members[..4].iter().map(|member| member.node.stats().shared_keys);
+    for second in 0..60 {
+        let most = counts().max();
+        sim.run_for(secs(1));
+        assert!(counts().min() >= most, "after {second} s");
+    }
+}
+
+#[test]
 fn random_loss_does_not_throttle_a_slow_link() {
     let sim = Sim::new(1);
     put_behind_modem(&sim, 4, ms(300));
