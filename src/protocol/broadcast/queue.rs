@@ -8,7 +8,7 @@ use fastrand::Rng;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
-use crate::protocol::state::{Members, Progress, Record, SortedMap};
+use crate::protocol::state::{Members, Progress, Record, SortedMap, Table};
 use crate::protocol::wire::{
     Digest, Packed, Packer, Rumor, SHARED_ITEM_BYTES, put_record, put_shared, put_shared_id,
     room_for_record,
@@ -57,13 +57,34 @@ pub(super) struct Queue {
     rare: Vec<PeerAddr>,
     /// The owner whose map was sent last. Owners take turns in address order.
     last: Option<PeerAddr>,
-    lasting: SharedKeys,
-    /// Whether the lasting keys have to wait until the receiver has pulled the earlier ones.
+    /// The shared keys, by [`Line`].
+    lines: [SharedKeys; 3],
+    /// Whether [`Line::Large`] has to wait until the receiver has pulled its earlier keys.
     pub(super) is_import_paused: bool,
-    /// The shared keys with a TTL have a line of their own, or they would expire behind an import.
-    expiring: SharedKeys,
     /// Counts the rumors. The kinds of changes take turns going first, so that none can starve.
     turn: u8,
+}
+
+/// Shared keys wait in separate lines, so that an import holds up neither leases nor flags.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Line {
+    /// The keys with a TTL.
+    Expiring,
+    /// Other keys whose records are always sent whole.
+    Small,
+    Large,
+}
+
+impl Line {
+    const ALL: [Line; 3] = [Line::Expiring, Line::Small, Line::Large];
+
+    fn of(table: &Table, key: &str) -> Line {
+        match table.get(key) {
+            _ if table.has_ttl(key) => Line::Expiring,
+            Some(record) if record.encoded().len() > SMALL_RECORD => Line::Large,
+            _ => Line::Small,
+        }
+    }
 }
 
 /// Shared keys that take turns in the order of their names.
@@ -145,16 +166,23 @@ impl Queue {
 
     /// The number of shared keys that may be sent now.
     fn shared_keys(&self) -> usize {
-        let lasting = if self.is_import_paused { 0 } else { self.lasting.keys.len() };
-        lasting + self.expiring.keys.len()
+        let moving = Line::ALL.into_iter().filter(|line| self.is_moving(*line));
+        moving.map(|line| self.lines[line as usize].keys.len()).sum()
+    }
+
+    fn is_moving(&self, line: Line) -> bool {
+        line != Line::Large || !self.is_import_paused
     }
 
     /// Continues an import at a random key. Links that cross the same bottleneck then carry
     /// different keys, like the peers in BitTorrent (Cohen 2003, section 2.4).
     pub(super) fn skip_around(&mut self, rng: &mut Rng) {
-        let SharedKeys { keys, last } = &mut self.lasting;
-        if keys.len() > ANNOUNCED_PER_RUMOR && !self.is_import_paused {
-            *last = keys.keys().nth(rng.usize(..keys.len())).cloned();
+        for line in [Line::Small, Line::Large] {
+            let is_moving = self.is_moving(line);
+            let SharedKeys { keys, last } = &mut self.lines[line as usize];
+            if is_moving && keys.len() > ANNOUNCED_PER_RUMOR {
+                *last = keys.keys().nth(rng.usize(..keys.len())).cloned();
+            }
         }
     }
 
@@ -175,14 +203,13 @@ impl Queue {
 
     pub(super) fn items(&self) -> impl Iterator<Item = Item> + '_ {
         let maps = self.maps.iter().map(|(owner, from)| Item::Map(*owner, *from));
-        let shared =
-            self.expiring.keys.keys().chain(self.lasting.keys.keys()).cloned().map(Item::Shared);
+        let shared = self.lines.iter().flat_map(|line| line.keys.keys()).cloned().map(Item::Shared);
         self.records.iter().copied().map(Item::Record).chain(maps).chain(shared)
     }
 
     pub(super) fn add(&mut self, cx: &Context, item: Item) {
         let is_full = self.records.len() >= MAX_RECORDS;
-        let shared_keys = self.lasting.keys.len() + self.expiring.keys.len();
+        let shared_keys: usize = self.lines.iter().map(|line| line.keys.len()).sum();
         match item {
             Item::Record(_) if is_full => {}
             Item::Record(peer) => {
@@ -198,9 +225,7 @@ impl Queue {
             Item::Shared(_) if shared_keys >= cx.config.limits.shared_keys() => {}
             Item::Shared(key) => {
                 self.skip_shared(&key);
-                let has_ttl = cx.table.has_ttl(&key);
-                let line = if has_ttl { &mut self.expiring } else { &mut self.lasting };
-                line.keys.insert(key, ());
+                self.lines[Line::of(&cx.table, &key) as usize].keys.insert(key, ());
             }
         }
     }
@@ -237,8 +262,9 @@ impl Queue {
 
     /// Notes that the receiver has the latest record of a shared key.
     pub(super) fn skip_shared(&mut self, key: &str) {
-        self.lasting.keys.remove(key);
-        self.expiring.keys.remove(key);
+        for line in &mut self.lines {
+            line.keys.remove(key);
+        }
     }
 
     /// Takes out as many changes as fit in a rumor, records first.
@@ -270,7 +296,7 @@ impl Queue {
         if !due.maps {
             return batch;
         }
-        self.turn = (self.turn + 1) % 4;
+        self.turn = (self.turn + 1) % 8;
         if self.turn % 2 == 1 {
             self.put_shared(cx, &mut batch);
         }
@@ -287,13 +313,15 @@ impl Queue {
     }
 
     fn put_shared(&mut self, cx: &Context, batch: &mut Batch) {
-        if self.is_import_paused {
-            return self.expiring.put(cx, batch);
-        }
-        let mut lines = [&mut self.expiring, &mut self.lasting];
-        lines.rotate_left(usize::from(self.turn / 2));
-        for line in lines {
-            line.put(cx, batch);
+        let order = match self.turn / 2 {
+            1 => [Line::Small, Line::Large, Line::Expiring],
+            3 => [Line::Large, Line::Small, Line::Expiring],
+            _ => Line::ALL,
+        };
+        for line in order {
+            if self.is_moving(line) {
+                self.lines[line as usize].put(cx, batch);
+            }
         }
     }
 

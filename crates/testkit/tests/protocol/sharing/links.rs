@@ -494,6 +494,19 @@ fn shared_lease_is_renewed_during_an_import_of_large_values() {
 }
 
 #[test]
+fn flag_does_not_wait_for_an_import() {
+    for (writer, reader) in [(0, 5), (5, 0)] {
+        let sim = Sim::new(1);
+        let members = mixed_cluster(&sim, 5, 1);
+        import(&members[writer], 4_000, 200);
+        sim.run_for(secs(10));
+        members[writer].shared.set("flag", "up").unwrap();
+        sim.run_for(secs(3));
+        assert!(members[reader].shared.get("flag").is_some(), "writer {writer}");
+    }
+}
+
+#[test]
 fn members_on_the_lan_share_a_slow_members_import_at_once() {
     let sim = Sim::new(1);
     put_behind_modem(&sim, 4, secs(1));
