@@ -348,10 +348,13 @@ impl Server {
     /// Fails with the member that is getting the same data, if both copies would cross one slow
     /// link: this node's uplink, or the way to their site.
     fn reserve(&mut self, cx: &Context, request: &Request) -> Result<(), PeerAddr> {
+        // Members also fall behind on a link that is long but fast, and never has a queue.
+        let has_slow_uplink =
+            cx.has_slow_link && cx.estimates.iter().any(|(_, path)| path.was_congested(cx.now));
         // Members that ask for the same data all slow down before the uplink is saturated, and
         // each then gets too small a part of it. Other pulls are mostly for a few records.
         let is_scarce = match request.subject() {
-            Subject::Map { .. } => cx.has_slow_link || cx.now < self.scarce_until,
+            Subject::Map { .. } => has_slow_uplink || cx.now < self.scarce_until,
             Subject::SharedKeys { is_urgent } => is_urgent && cx.now < self.scarce_until,
         };
         // If a peer answers at once, the slow link is farther away, or this host was only busy.
