@@ -230,7 +230,7 @@ impl Pull {
         self.has_had_turn && !self.is_complete() && !self.requests.is_pending()
     }
 
-    /// Fetches a record before it goes on. See [`Pull::can_be_interrupted`].
+    /// Fetches a record ahead of the wanted ones. Check [`Pull::can_be_interrupted`] first.
     pub(super) fn put_first(&mut self, key: Key, id: RecordId) {
         self.postponed.get_or_insert_with(|| std::mem::take(&mut self.wanted));
         self.want(key, id);

@@ -48,7 +48,7 @@ struct Announced {
     key: Key,
     id: RecordId,
     source: Path,
-    /// Whether the key has a TTL, or has just expired.
+    /// Whether the key has a TTL, or had one before it expired or was deleted.
     is_renewal: bool,
 }
 
