@@ -313,6 +313,25 @@ def footprint(cluster):
     yield "Idle memory per member (MB)", number(cluster.proc("status", "VmRSS") * 1024 / 1e6)
 
 
+def wear(cluster):
+    """Counts at the device, so that the file system's own writes are included."""
+    device = os.stat(cluster.folder).st_dev
+
+    def written():
+        with open(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat") as file:
+            return int(file.read().split()[6]) * 512
+
+    client = cluster.connect(0)
+    seconds = 60
+    os.sync()
+    before = written()
+    for n in range(seconds):
+        time.sleep(max(0, 1 - timed(cluster.put, client, "config/7", value(n))))
+    os.sync()
+    each = (written() - before) / seconds / len(cluster.members)
+    yield "1 write/s: written to each disk (kB/s)", number(each / 1e3)
+
+
 def outages(cluster):
     def all_read():
         for n in cluster.members:
@@ -349,7 +368,7 @@ def settings(cluster):
     client = cluster.connect(0)
     arrivals = cluster.watch(cluster.connect(cluster.last), "watched")
     stream = Stream(lambda text: cluster.put(client, "watched", text), arrivals)
-    for rate, seconds in (2, 10), (20, 5):
+    for rate, seconds in (2, 10), (20, 25):
         delays, blocked, _ = stream.run(rate, seconds)
         yield f"{rate} writes/s: confirmed after (ms)", spread(blocked)
         yield f"{rate} writes/s: at a watcher after (ms)", spread(delays)
@@ -358,6 +377,7 @@ def settings(cluster):
         count = len(write(cluster, writers, 3))
         yield f"Confirmed writes, {name} (1/s)", number(count / (now() - start))
     yield "A read (ms)", spread(timed(cluster.get, client, "config/7") for _ in range(500))
+    yield from wear(cluster)
     yield from outages(cluster)
 
 

@@ -1,16 +1,17 @@
 //! A node's data directory on a real disk.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
-use std::io::{self, Write};
+use std::io::{self, Seek, SeekFrom, Write};
 #[cfg(unix)]
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use crate::config::Config;
 use crate::error::Error;
 #[cfg(unix)]
 use crate::process::Unshared;
-use crate::protocol::saving::{Disk, IN_USE, Saved, explain};
+use crate::protocol::saving::{Disk, Durability, IN_USE, Saved, explain};
 
 /// An empty file that stays in the directory, so that it can be locked even if the disk is full.
 const LOCK: &str = "lock";
@@ -23,6 +24,15 @@ pub(crate) struct DataDir {
     lock: Unshared<File>,
     #[cfg(not(unix))]
     lock: File,
+    /// The files that this node has written, as it left them.
+    written: Vec<(&'static str, Version)>,
+}
+
+/// Changes when a file does.
+#[derive(PartialEq, Eq)]
+struct Version {
+    len: u64,
+    modified: SystemTime,
 }
 
 impl DataDir {
@@ -37,10 +47,21 @@ impl DataDir {
         })?;
         #[cfg(unix)]
         let lock = Unshared::new(lock);
-        let directory = DataDir { path: path.clone(), lock };
+        let directory = DataDir { path: path.clone(), lock, written: Vec::new() };
         let max_bytes = config.limits.total_bytes as u64 + config.limits.map_bytes as u64;
         let saved = Saved::load(&config.cluster, &|name| read(&path.join(name), max_bytes));
         Ok((Some(directory), saved.map_err(unusable)?))
+    }
+
+    fn version_of(&self, name: &str) -> io::Result<Version> {
+        let metadata = fs::symlink_metadata(self.path.join(name))?;
+        Ok(Version { len: metadata.len(), modified: metadata.modified()? })
+    }
+
+    fn note_written(&mut self, name: &'static str) -> io::Result<()> {
+        self.written.retain(|(other, _)| *other != name);
+        self.written.push((name, self.version_of(name)?));
+        Ok(())
     }
 
     /// Fails if the path no longer leads to the directory that this node has locked, because
@@ -49,7 +70,7 @@ impl DataDir {
     fn check_lock(&self) -> io::Result<()> {
         let held = self.lock.metadata()?;
         match fs::metadata(self.path.join(LOCK)) {
-            Ok(found) if found.dev() == held.dev() && found.ino() == held.ino() => Ok(()),
+            Ok(found) if is_same_file(&found, &held) => Ok(()),
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Err(io::Error::other(
                 "the directory or its lock file was removed or replaced; restart the node",
@@ -76,18 +97,24 @@ impl Disk for DataDir {
             let _ = fs::remove_file(&temporary);
         }
         replaced?;
+        self.note_written(name)?;
         sync_directory(&self.path)
     }
 
-    fn remove(&mut self, name: &str) {
-        if self.check_lock().is_ok() {
-            let _ = fs::remove_file(self.path.join(name));
-        }
+    fn write_at(
+        &mut self,
+        name: &'static str,
+        offset: usize,
+        bytes: &[u8],
+        durability: Durability,
+    ) -> io::Result<()> {
+        self.check_lock()?;
+        write_in_place(&self.path.join(name), offset, bytes, durability)?;
+        self.note_written(name)
     }
 
-    fn contains(&self, name: &str) -> bool {
-        // An error doesn't prove that the file is gone.
-        self.path.join(name).try_exists().unwrap_or(true)
+    fn is_untouched(&self, name: &str) -> bool {
+        self.version_of(name).is_ok_and(|version| self.written.contains(&(name, version)))
     }
 }
 
@@ -152,9 +179,38 @@ fn check_file(path: &Path) -> io::Result<fs::Metadata> {
 }
 
 fn write_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    const PAGE_BYTES: usize = 4_096;
     let mut file = private_file().create_new(true).open(path)?;
-    file.write_all(bytes)?;
+    // Linux caches one large write as a unit, and each append to the log would dirty all of it.
+    for page in bytes.chunks(PAGE_BYTES) {
+        file.write_all(page)?;
+    }
     file.sync_all()
+}
+
+fn write_in_place(
+    path: &Path,
+    offset: usize,
+    bytes: &[u8],
+    durability: Durability,
+) -> io::Result<()> {
+    // Opening a pipe only for writing would block.
+    let mut file = private_file().read(true).open(path)?;
+    #[cfg(unix)]
+    if !is_same_file(&file.metadata()?, &fs::symlink_metadata(path)?) {
+        return Err(io::Error::other("a file was replaced with a link"));
+    }
+    file.seek(SeekFrom::Start(offset as u64))?;
+    file.write_all(bytes)?;
+    match durability {
+        Durability::Synced => file.sync_data(),
+        Durability::Eventual => Ok(()),
+    }
+}
+
+#[cfg(unix)]
+fn is_same_file(left: &fs::Metadata, right: &fs::Metadata) -> bool {
+    left.dev() == right.dev() && left.ino() == right.ino()
 }
 
 /// The options for writing a file that only its owner can read.

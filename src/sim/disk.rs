@@ -5,11 +5,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use fastrand::Rng;
+
 use crate::config::Config;
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
-use crate::protocol::saving::{Disk, IN_USE, Save, Saved};
+use crate::protocol::saving::{Disk, Durability, IN_USE, Save, Saved};
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::{Cause, Engine};
 
@@ -44,6 +46,15 @@ pub(super) struct Directory {
     cluster: String,
     /// During a power cut, how many more operations reach the disk.
     operations_left: Option<u8>,
+    unsynced: Vec<Unsynced>,
+}
+
+/// A write that is in `files`, but may not be on the disk yet.
+struct Unsynced {
+    name: &'static str,
+    offset: usize,
+    old: Vec<u8>,
+    durability: Durability,
 }
 
 /// A save in progress.
@@ -104,18 +115,27 @@ impl Engine {
         self.end_save(peer);
         self.begin_save(peer);
         self.end_save(peer);
+        if let Some(path) = self.data_dir_of(peer) {
+            self.directory(&path).unsynced.clear();
+        }
     }
 
-    /// Takes the disk away from a node. A save in progress stops at a random point.
+    /// Takes the disk away from a node. A save in progress stops at a random point, and the writes
+    /// that haven't been synced are torn.
     pub(super) fn detach_disk(&mut self, peer: PeerAddr) {
         let Some(host) = self.hosts.get_mut(&peer) else { return };
         let Some(path) = host.data_dir.take() else { return };
-        let Some(Saving { mut save, .. }) = host.saving.take() else { return };
+        let saving = host.saving.take();
         let mut rng = Draws::new(self.seed, [host.number, host.runs]).rng(Purpose::PowerCut);
         let directory = self.directory(&path);
-        directory.operations_left = Some(rng.u8(..4));
-        let _ = save.write_to(directory);
-        directory.operations_left = None;
+        if let Some(Saving { mut save, .. }) = saving {
+            directory.operations_left = Some(rng.u8(..3));
+            let _ = save.write_to(directory);
+            directory.operations_left = None;
+        }
+        if directory.tear(&mut rng) {
+            self.statistics.torn_appends += 1;
+        }
     }
 
     fn begin_save(&mut self, peer: PeerAddr) {
@@ -156,6 +176,33 @@ impl Directory {
         Saved::load(cluster, &read)
     }
 
+    /// Decides separately for each piece of an unsynced write what has reached the disk. Returns
+    /// whether that has affected a write whose sync hadn't succeeded.
+    fn tear(&mut self, rng: &mut Rng) -> bool {
+        let mut has_torn_append = false;
+        for Unsynced { name, offset, old, durability } in self.unsynced.drain(..) {
+            let range = offset..offset + old.len();
+            let Some(new) = self.files.get_mut(name).and_then(|file| file.get_mut(range)) else {
+                continue;
+            };
+            let piece_len = 1 << rng.u8(3..=12);
+            for (new, old) in new.chunks_mut(piece_len).zip(old.chunks(piece_len)) {
+                match rng.u8(..6) {
+                    0 => new.copy_from_slice(old),
+                    1 => new.fill(0),
+                    2 => rng.fill(new),
+                    _ => continue,
+                }
+                has_torn_append |= durability == Durability::Synced;
+            }
+        }
+        has_torn_append
+    }
+
+    fn check_room(&self) -> io::Result<()> {
+        if self.faults.is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+
     /// Counts an operation, or fails if the power is gone.
     fn operate(&mut self) -> io::Result<()> {
         if let Some(left) = &mut self.operations_left {
@@ -168,20 +215,35 @@ impl Directory {
 impl Disk for Directory {
     fn replace(&mut self, name: &'static str, bytes: Vec<u8>) -> io::Result<()> {
         self.operate()?;
-        if self.faults.is_full {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
+        self.check_room()?;
         self.files.insert(name, bytes);
+        self.unsynced.retain(|write| write.name != name);
         Ok(())
     }
 
-    fn remove(&mut self, name: &str) {
-        if self.operate().is_ok() {
-            self.files.remove(name);
+    fn write_at(
+        &mut self,
+        name: &'static str,
+        offset: usize,
+        bytes: &[u8],
+        durability: Durability,
+    ) -> io::Result<()> {
+        // A copy-on-write file system can run out of room even in the middle of this.
+        let bytes = if self.faults.is_full { &bytes[..bytes.len() / 2] } else { bytes };
+        let range = offset..offset + bytes.len();
+        let part = self.files.get_mut(name).and_then(|file| file.get_mut(range));
+        let part = part.ok_or(io::ErrorKind::NotFound)?;
+        self.unsynced.push(Unsynced { name, offset, old: part.to_vec(), durability });
+        part.copy_from_slice(bytes);
+        if durability == Durability::Synced {
+            self.operate()?;
+            self.check_room()?;
+            self.unsynced.retain(|write| write.name != name);
         }
+        Ok(())
     }
 
-    fn contains(&self, name: &str) -> bool {
+    fn is_untouched(&self, name: &str) -> bool {
         self.files.contains_key(name)
     }
 }

@@ -169,7 +169,7 @@ impl Sim {
     }
 
     /// Stops a node as if its host had lost power. Unlike with [`Node::stop`], the node doesn't get
-    /// to save its latest changes.
+    /// to save its latest changes, and a save in progress is torn.
     pub fn cut_power(&self, node: &Node) {
         if node.ensure_running().is_ok() {
             self.engine().detach_disk(node.local_addr().into());

@@ -36,6 +36,8 @@ counters! {
     stale_lookups,
     /// Lookups that left out an address.
     partial_lookups,
+    /// Appends to a data directory of which a power cut has left only parts.
+    torn_appends,
     /// Datagrams lost at random.
     lost,
     /// Datagrams that arrived twice.

@@ -164,9 +164,24 @@ def shared_keys():
 
 
 def files():
-    head = b"GVDD\x01\x09grapevine" + (1).to_bytes(8, "big") + STARTED.to_bytes(8, "big")
-    contents = {"peers": head + b"[2001:db8::1]:9001 web-2\n", "shared-keys": head + ITEMS}
+    second_item = ITEMS.index(b"\x93\xa3old")
     return {
-        f"The file `{name}`": content + hash64(content).to_bytes(8, "big")
-        for name, content in contents.items()
+        "The file `peers`": file_of([b"[2001:db8::1]:9001 web-2\n"], room=0),
+        "The file `shared-keys`": file_of([ITEMS[:second_item], ITEMS[second_item:]], room=8),
     }
+
+
+def file_of(bodies, room):
+    def u64(number):
+        return number.to_bytes(8, "big")
+
+    def checked(fields, previous=b""):
+        return fields + u64(hash64(previous + fields))
+
+    snapshot_end = 63 + 24 + len(bodies[0])
+    end = snapshot_end + sum(24 + len(body) for body in bodies[1:])
+    header = checked(b"GVDD\x01\x09grapevine" + u64(end + room))
+    frames = b""
+    for body in bodies:
+        frames += checked(u64(len(body)) + u64(STARTED) + body, (header + frames)[-8:])
+    return header + checked(u64(end)) + checked(u64(snapshot_end)) + frames + bytes(room)

@@ -34,7 +34,7 @@ impl Core {
             }
             peers = rest;
         }
-        let table = if saved.full.is_some() { SavedTable::Found } else { SavedTable::Missing };
+        let table = if saved.table.is_some() { SavedTable::Found } else { SavedTable::Missing };
         self.joiner.recall(&mut self.cx, peers, table).map_err(|_| unusable(damaged(PEERS)))?;
         let mut saver = Saver::new(path.clone());
         let loaded = self.step(Instant::ZERO, out, |core| saver.load(&mut core.cx, saved, wall_ms));

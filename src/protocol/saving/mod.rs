@@ -1,17 +1,20 @@
 //! Decides what a node saves in its data directory, and when. The runtime or the simulator does the
 //! I/O, one [`Save`] at a time.
 //!
-//! The shared keys are in two files, each replaced atomically: a full snapshot, and the records
-//! that have changed since. Most saves replace only the second one. Once those saves have added up
-//! to the size of the full snapshot, it is cheaper to write a new one.
+//! The shared keys are in one file, which starts with a snapshot. Most saves append their changes
+//! to it, and once it is full, a new snapshot replaces it. `files` does the reading and writing, and
+//! `log` defines the bytes.
 
-mod format;
+#[cfg(test)]
+mod crashes;
+mod files;
+mod log;
 
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use log::Level;
+use ::log::Level;
 
 use crate::error::Error;
 use crate::instant::Instant;
@@ -20,24 +23,23 @@ use crate::protocol::clock::YEAR_2020_MS;
 use crate::protocol::context::Context;
 use crate::protocol::output::Output;
 use crate::protocol::shared::{self, Downtime};
-use crate::protocol::state::{KEPT_EXPIRIES, TableSnapshot};
+use crate::protocol::state::{Entry, SortedMap, Table, TableSnapshot};
 use crate::protocol::wire::{SharedItems, encode_table};
 use crate::stats::{Refusal, Stats};
+use crate::value::Key;
 
-use format::Contents;
-pub(crate) use format::{
-    ENCRYPTION_REQUIRED, FULL, IN_USE, PEERS, RECENT, Saved, damaged, explain,
+pub(crate) use files::{
+    Disk, Durability, ENCRYPTION_REQUIRED, IN_USE, PEERS, Saved, damaged, explain,
 };
+use files::{Files, TABLE};
+use log::Frame;
 
-/// How often a node checks whether there is anything to save.
+/// How often a node checks whether there is anything to save, unless a writer is waiting.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Writers that wait get earlier saves, but no closer together than this, and within this rate.
-const MIN_PAUSE: Duration = Duration::from_millis(2);
-const BYTES_PER_MILLISECOND: u64 = 2_000;
-/// The longest pause after a failed save.
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
-/// A smaller file costs the disk just as much.
-const BLOCK_BYTES: u64 = 4_096;
+/// Each retry writes a whole snapshot, so a large one waits longer.
+const RETRY_BYTES_PER_SECOND: u64 = 4 << 20;
+/// A snapshot isn't replaced just to free less than about this many bytes.
+const LEAST_WASTE: usize = 64 << 10;
 /// A save that has been running for this long counts as failing.
 const STALL: Duration = Duration::from_secs(10);
 /// The wall clock has been stepped if it has moved this far relative to the node's clock.
@@ -49,36 +51,29 @@ const CLOCK_PATIENCE: Duration = Duration::from_secs(3_600);
 #[derive(Debug, Default)]
 pub(crate) struct Saver {
     path: PathBuf,
+    files: Files,
     /// The peers that are on disk.
     peers: Option<String>,
-    /// Whether there is a table on disk, even an empty one.
-    has_table: bool,
+    /// The snapshot that is on disk, even if it is empty.
+    snapshot: Option<Snapshot>,
     /// The last change that is on disk.
     saved: u64,
     /// The last change that a writer is waiting for.
     wanted: u64,
-    full: FullSnapshot,
     restored: Option<Restored>,
     /// When the save in progress began.
     began: Option<Instant>,
     next_check: Instant,
-    /// The earliest time for a save that a writer is waiting for.
-    next_early_save: Instant,
     failure: Option<Failure>,
     warnings: Limiter,
 }
 
-/// The latest full snapshot.
-#[derive(Debug, Default)]
-struct FullSnapshot {
-    serial: u64,
-    /// The last change in it.
-    change: u64,
-    /// How many more bytes of recent changes may be written before it is replaced.
-    allowance: u64,
-    /// About how many records are in both files.
-    records: usize,
-    /// See [`epoch_ms`]. The TTLs in both files are only right as long as this stays the same.
+/// What it takes to tell when a snapshot is outdated.
+#[derive(Clone, Copy, Debug)]
+struct Snapshot {
+    /// See [`weight`].
+    weight: usize,
+    /// See [`epoch_ms`]. The TTLs in the file are only right as long as this stays the same.
     epoch_ms: i64,
 }
 
@@ -114,35 +109,42 @@ impl Saver {
         wall_ms: u64,
     ) -> Result<(), String> {
         self.peers = saved.peers;
-        let Some(full) = &saved.full else { return Ok(()) };
-        let latest = saved.recent.as_ref().unwrap_or(full);
+        self.files = Files::new(cx.config.cluster.clone());
+        let Some(log) = &saved.table else { return Ok(()) };
+        let snapshot = &log.snapshot;
+        if log.is_torn {
+            let path = self.path.join(TABLE);
+            let text = format!(
+                "{} ends with an unfinished save, as is normal after a crash or a disk error; \
+                 starting from the last complete save",
+                path.display()
+            );
+            cx.out.log(Level::Warn, text);
+        }
+        let latest = log.appended.last().unwrap_or(snapshot);
         // Whatever the clock says, it can't be earlier than the last save.
         let assumed_ms = wall_ms.max(latest.saved_ms);
-        let age = |file: &Contents| {
-            let is_comparable = file.saved_ms >= YEAR_2020_MS || assumed_ms < YEAR_2020_MS;
-            let age_ms = if is_comparable { assumed_ms.saturating_sub(file.saved_ms) } else { 0 };
+        let age = |frame: &Frame| {
+            let is_comparable = frame.saved_ms >= YEAR_2020_MS || assumed_ms < YEAR_2020_MS;
+            let age_ms = if is_comparable { assumed_ms.saturating_sub(frame.saved_ms) } else { 0 };
             Duration::from_millis(age_ms)
         };
-        restore(cx, FULL, &full.body, age(full))?;
-        if let Some(recent) = &saved.recent {
-            restore(cx, RECENT, &recent.body, age(recent))?;
+        // Only a key's last record counts. Replaying the others could exceed the memory limit, or
+        // bring back a value whose tombstone is no longer kept.
+        let mut seen = SortedMap::new();
+        for frame in log.appended.iter().rev().chain([snapshot]) {
+            restore(cx, &frame.body, age(frame), &mut seen)?;
         }
-        let records = cx.table.changes() as usize;
+        self.snapshot = Some(Snapshot {
+            weight: weight(&cx.table),
+            // If the files disagree with the clock, this makes it look like a step.
+            epoch_ms: (snapshot.saved_ms + age(snapshot).as_millis() as u64).cast_signed(),
+        });
         let is_clock_wrong = wall_ms < latest.saved_ms || latest.saved_ms < YEAR_2020_MS;
         let downtime =
             if is_clock_wrong { Downtime::Unknown } else { Downtime::Counted(age(latest)) };
         shared::guess_ttls(cx, u64::MAX, downtime);
         self.saved = cx.table.changes();
-        self.has_table = true;
-        self.full = FullSnapshot {
-            serial: full.serial,
-            change: self.saved,
-            // The snapshot doesn't mark the guesses as such, so don't build on it.
-            allowance: 0,
-            records,
-            // If the files disagree with the clock, this makes it look like a step.
-            epoch_ms: (full.saved_ms + age(full).as_millis() as u64).cast_signed(),
-        };
         if latest.saved_ms >= YEAR_2020_MS {
             self.restored = Some(Restored {
                 last_change: self.saved,
@@ -154,10 +156,11 @@ impl Saver {
         Ok(())
     }
 
-    /// When to call [`Saver::begin`].
+    /// When to call [`Saver::begin`]. A writer that waits gets a save right away, and those that
+    /// arrive in the meantime share the next one (group commit).
     pub(super) fn next_deadline(&self) -> Instant {
-        let attempted = self.failure.as_ref().map_or(self.saved, |failure| failure.change);
-        if self.wanted > attempted { self.next_early_save } else { self.next_check }
+        let is_urgent = self.wanted > self.saved && self.failure.is_none();
+        if is_urgent { Instant::ZERO } else { self.next_check }
     }
 
     /// A host without a battery-backed clock only learns how long it was off when NTP steps the
@@ -195,29 +198,7 @@ impl Saver {
     ) -> Option<Save> {
         self.next_check = now + PERIOD;
         let wall_ms = self.plausible_time(now, wall_ms);
-        let epoch_ms = epoch_ms(now, wall_ms);
-        let table = &cx.table;
-        // The next run takes any table on disk for the whole one, so the first waits for the join.
-        let may_save_table = self.has_table || cx.has_joined;
-        let change = if may_save_table { table.changes() } else { 0 };
-        let was_stepped = epoch_ms.abs_diff(self.full.epoch_ms) >= CLOCK_STEP_MS;
-        let needs_new_time = was_stepped && table.next_deadline().is_some();
-        let mut keys = None;
-        let records = table.rows().len();
-        let has_shrunk = self.full.records > 2 * records + KEPT_EXPIRIES;
-        let is_outdated = change > self.saved || needs_new_time || has_shrunk || !self.has_table;
-        if may_save_table && is_outdated {
-            // Without its tombstone, a value in the full snapshot would come back.
-            let lacks_tombstones = table.last_dropped() > self.full.change;
-            let is_full =
-                self.full.allowance < BLOCK_BYTES || lacks_tombstones || was_stepped || has_shrunk;
-            self.full.records = if is_full { records } else { records.max(self.full.records) };
-            let after = if is_full { None } else { Some(self.full.change) };
-            if is_full {
-                self.full.serial = self.full.serial.saturating_add(1);
-            }
-            keys = Some(Keys { snapshot: table.snapshot(), after });
-        }
+        let keys = self.keys_to_save(cx, epoch_ms(now, wall_ms));
         // After a failure, something has to be written to find out whether the disk works again.
         let needs_peers = self.peers.as_ref() != Some(&peers) || self.failure.is_some();
         if keys.is_none() && !needs_peers {
@@ -225,14 +206,12 @@ impl Saver {
         }
         self.began = Some(now);
         Some(Save {
-            cluster: cx.config.cluster.clone(),
+            files: self.files.clone(),
             now,
             wall_ms,
-            serial: self.full.serial,
-            change,
+            change: if keys.is_some() { cx.table.changes() } else { self.saved },
             peers: needs_peers.then_some(peers),
             keys,
-            bytes: 0,
         })
     }
 
@@ -245,19 +224,19 @@ impl Saver {
         out: &mut Output,
     ) {
         self.began = None;
+        self.files = save.files.clone();
         out.has_progress = true;
-        let pause = Duration::from_millis(save.bytes / BYTES_PER_MILLISECOND);
+        let bytes = self.files.take_written();
         match result {
             Ok(()) => {
                 stats.saves += 1;
-                stats.saved_bytes += save.bytes;
-                self.next_early_save = save.now + pause.clamp(MIN_PAUSE, PERIOD);
+                stats.saved_bytes += bytes;
                 self.succeeded(save, out);
             }
             Err(error) => {
                 stats.save_errors += 1;
-                self.next_check = save.now + pause.clamp(PERIOD, MAX_BACKOFF);
-                self.next_early_save = self.next_check;
+                let pause = Duration::from_secs(bytes / RETRY_BYTES_PER_SECOND);
+                self.next_check = save.now + pause.max(PERIOD);
                 self.failed(save, explain(&error), out);
             }
         }
@@ -303,6 +282,25 @@ impl Saver {
         self.began.is_some_and(|began| now - began >= STALL)
     }
 
+    fn keys_to_save(&self, cx: &Context, epoch_ms: i64) -> Option<Keys> {
+        let table = &cx.table;
+        let new = Snapshot { weight: weight(table), epoch_ms };
+        let keys = |after| Keys { table: table.snapshot(), after, snapshot: new };
+        let Some(old) = self.snapshot else {
+            // The next run takes any table on disk for the whole one, so the first waits for the
+            // join.
+            return cx.has_joined.then(|| keys(None));
+        };
+        let was_stepped = new.epoch_ms.abs_diff(old.epoch_ms) >= CLOCK_STEP_MS;
+        let needs_new_time = was_stepped && table.next_deadline().is_some();
+        let has_shrunk = old.weight.saturating_sub(new.weight) > new.weight + LEAST_WASTE;
+        // If a tombstone never makes it into the log, the value that it hides would come back.
+        let lacks_tombstones = table.last_dropped() > self.saved;
+        let can_append = !(was_stepped || has_shrunk || lacks_tombstones);
+        let is_outdated = table.changes() > self.saved || needs_new_time || has_shrunk;
+        is_outdated.then(|| keys(can_append.then_some(self.saved)))
+    }
+
     /// The time to put in the files. If it were too early, the next run would expire all TTLs.
     fn plausible_time(&self, now: Instant, wall_ms: u64) -> u64 {
         let Some(restored) = &self.restored else { return wall_ms };
@@ -318,18 +316,8 @@ impl Saver {
         if save.peers.is_some() {
             self.peers = save.peers.clone();
         }
-        match &save.keys {
-            Some(Keys { after: None, .. }) => {
-                self.has_table = true;
-                self.full.change = save.change;
-                self.full.allowance = save.bytes;
-                self.full.epoch_ms = epoch_ms(save.now, save.wall_ms);
-            }
-            Some(_) => {
-                let cost = save.bytes.max(BLOCK_BYTES);
-                self.full.allowance = self.full.allowance.saturating_sub(cost);
-            }
-            None => {}
+        if let Some(Keys { after: None, snapshot, .. }) = save.keys {
+            self.snapshot = Some(snapshot);
         }
         if self.failure.take().is_some_and(|failure| failure.was_logged) {
             out.log(Level::Info, format!("saving to {} works again", self.path.display()));
@@ -337,8 +325,6 @@ impl Saver {
     }
 
     fn failed(&mut self, save: &Save, problem: String, out: &mut Output) {
-        // There is no telling which snapshot is on disk now, so don't build on it.
-        self.full.allowance = 0;
         let mut was_logged = self.failure.as_ref().is_some_and(|failure| failure.was_logged);
         if self.warnings.allows(save.now, Duration::from_secs(60), if was_logged { 1 } else { 5 }) {
             let path = self.path.display();
@@ -349,72 +335,66 @@ impl Saver {
     }
 }
 
-/// Somewhere to keep files.
-pub(crate) trait Disk {
-    /// Replaces a file atomically, and returns once it would survive a power cut.
-    fn replace(&mut self, name: &'static str, bytes: Vec<u8>) -> io::Result<()>;
-    /// Removes a file if possible.
-    fn remove(&mut self, name: &str);
-    fn contains(&self, name: &str) -> bool;
-}
-
 /// The state that one save writes to disk.
 pub(crate) struct Save {
-    cluster: String,
+    files: Files,
     now: Instant,
     wall_ms: u64,
-    serial: u64,
     change: u64,
     peers: Option<String>,
     keys: Option<Keys>,
-    /// The size of the files so far.
-    bytes: u64,
 }
 
 struct Keys {
-    snapshot: TableSnapshot,
-    /// Only changes after this one are written. `None` for a full snapshot.
+    table: TableSnapshot,
+    /// Only the changes after this one are written. `None` for a new snapshot.
     after: Option<u64>,
+    /// Describes the new snapshot, if it comes to one.
+    snapshot: Snapshot,
 }
 
 impl Save {
     /// Encodes and writes the files. Call this with no lock held.
     pub(crate) fn write_to(&mut self, disk: &mut dyn Disk) -> io::Result<()> {
+        let frame = |body| Frame { saved_ms: self.wall_ms, body };
         if let Some(peers) = self.peers.clone() {
-            disk.replace(PEERS, self.encode(peers.into_bytes()))?;
+            self.files.write_peers(disk, frame(peers.into_bytes()))?;
         }
         let Some(keys) = &mut self.keys else { return Ok(()) };
-        if !disk.contains(FULL) {
-            // Someone has deleted it, and the recent changes would be useless on their own.
-            keys.after = None;
-            disk.remove(RECENT);
+        let changes_after = |change| frame(encode_table(&keys.table, change, self.now));
+        if let Some(after) = keys.after
+            && self.files.append(disk, changes_after(after))?
+        {
+            return Ok(());
         }
-        let body = encode_table(&keys.snapshot, keys.after.unwrap_or(0), self.now);
-        if keys.after.is_some() {
-            return disk.replace(RECENT, self.encode(body));
-        }
-        disk.replace(FULL, self.encode(body))?;
-        disk.remove(RECENT);
-        Ok(())
-    }
-
-    fn encode(&mut self, body: Vec<u8>) -> Vec<u8> {
-        let contents = Contents { serial: self.serial, saved_ms: self.wall_ms, body };
-        let bytes = contents.encode(&self.cluster);
-        self.bytes += bytes.len() as u64;
-        bytes
+        keys.after = None;
+        self.files.compact(disk, changes_after(0))
     }
 }
 
-/// Merges the records of a file that was saved `age` ago.
-fn restore(cx: &mut Context, name: &str, body: &[u8], age: Duration) -> Result<(), String> {
+/// Merges the records that were saved `age` ago, except for keys that have been `seen` already.
+fn restore(
+    cx: &mut Context,
+    body: &[u8],
+    age: Duration,
+    seen: &mut SortedMap<Key, ()>,
+) -> Result<(), String> {
     for item in SharedItems::new(body) {
-        let item = item.map_err(|_| damaged(name))?;
+        let item = item.map_err(|_| damaged(TABLE))?;
+        if seen.get(item.key).is_some() {
+            continue;
+        }
+        seen.insert(item.key.into(), ());
         if shared::restore(cx, &item, age, None) == Err(Refusal::MemoryFull) {
             return Err("its shared keys exceed `limits.total_bytes`; raise that limit".to_owned());
         }
     }
     Ok(())
+}
+
+/// The size of a table in bytes as the limits count it, but with its tombstones.
+fn weight(table: &Table) -> usize {
+    table.size().bytes + table.tombstones() * Entry::OVERHEAD
 }
 
 /// When the node started, according to the wall clock as it is set now.

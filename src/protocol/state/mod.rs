@@ -36,7 +36,9 @@ pub use shared_record::{Keep, SharedRecord, Stamp};
 pub(crate) use sorted::SortedMap;
 pub use table::{BUCKETS, Table, TableSnapshot};
 pub(crate) use table::{KeyRange, bucket_of};
-pub use tombstones::{KEPT_DELETIONS, KEPT_EXPIRIES, MAX_RANKED};
+#[cfg(feature = "sim")]
+pub use tombstones::KEPT_EXPIRIES;
+pub use tombstones::{KEPT_DELETIONS, MAX_RANKED};
 #[cfg(feature = "sim")]
 pub use transient::Omitted;
 pub(crate) use transient::TRANSIENT_TTL;

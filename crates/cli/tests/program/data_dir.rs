@@ -72,7 +72,7 @@ fn files_are_private_and_links_are_not_written_through() {
     fs::write(&precious, "precious").unwrap();
     until("the empty table is saved", || path.join("shared-keys").exists());
     symlink(&precious, path.join("shared-keys.new")).unwrap();
-    agent.run(&["shared", "set", "k", "1"]).done();
+    agent.connect().done(set("too large to append", json!("x".repeat(20_000))));
     agent.crash();
     assert_eq!(fs::read_to_string(&precious).unwrap(), "precious");
     for name in [".", "lock", "peers", "shared-keys"] {
@@ -142,43 +142,87 @@ fn confirmed_writes_survive_kills() {
     let folder = TempDir::new().unwrap();
     let mut rng = fastrand::Rng::with_seed(1);
     let mut confirmed = BTreeMap::new();
-    let mut interrupted = 0;
-    let unfinished = ["shared-keys.new", "shared-keys-recent.new"].map(|it| folder.path().join(it));
-    // An earlier kill may have left these files behind.
-    let write_times = || unfinished.each_ref().map(|it| fs::metadata(it).ok()?.modified().ok());
-    for round in 0..kills {
+    // The write that the last kill has interrupted. `None` is a deletion.
+    let mut pending: Option<(String, Option<Value>)> = None;
+    let mut writes = 0;
+    for round in 0..=kills {
         let agent = start(folder.path());
-        let mut found = keys(&agent);
-        found.remove("unconfirmed");
+        let found = keys(&agent);
+        if let Some((key, value)) = pending.take()
+            && found.get(&key) == value.as_ref()
+        {
+            apply(&mut confirmed, key, value);
+        }
         assert!(found == confirmed, "after {round} kills");
         let mut talk = agent.connect();
-        for _ in 0..rng.u8(1..4) {
+        for left in (0..rng.u8(1..60)).rev() {
             let key = rng.u8(..20).to_string();
-            if rng.u8(..4) == 0 {
-                talk.done(json!({"do": "shared_delete", "key": key, "wait": true}));
-                confirmed.remove(&key);
+            let value = (rng.u8(..4) > 0).then(|| json!([writes, "x".repeat(rng.usize(..5_000))]));
+            let request = match &value {
+                Some(value) => set(&key, value.clone()),
+                None => json!({"do": "shared_delete", "key": key, "wait": true}),
+            };
+            if left > 0 {
+                talk.done(request);
+                apply(&mut confirmed, key, value);
+                writes += 1;
             } else {
-                let value = json!([round, "x".repeat(rng.usize(..5_000))]);
-                talk.done(set(&key, value.clone()));
-                confirmed.insert(key, value);
+                talk.send(format!("{request}\n"));
+                pending = Some((key, value));
             }
         }
-        let before = write_times();
-        let is_saving = || write_times().iter().any(|it| it.is_some() && !before.contains(it));
-        talk.send(format!("{}\n", set("unconfirmed", json!("x".repeat(20_000)))));
-        // Aim most kills at the middle of a save.
-        for _ in 0..rng.u32(..1_000) {
-            if is_saving() {
-                break;
+        // Aim at the middle of the last save.
+        thread::sleep(Duration::from_micros(rng.u64(..1_500)));
+        agent.crash();
+    }
+    println!("{kills} kills among {writes} confirmed writes");
+}
+
+#[test]
+fn unfinished_append_is_logged_and_never_appended_to() {
+    let folder = TempDir::new().unwrap();
+    let agent = start(folder.path());
+    for key in ["a", "b", "c"] {
+        agent.connect().done(set(key, json!(1)));
+    }
+    agent.crash();
+    let log = folder.path().join("shared-keys");
+    let mut bytes = fs::read(&log).unwrap();
+    bytes[1_024..1_536].fill(1);
+    fs::write(&log, bytes).unwrap();
+    let agent = start(folder.path());
+    agent.logs("ends with an unfinished save");
+    assert_eq!(keys(&agent).len(), 3);
+    agent.connect().done(set("d", json!(1)));
+    assert_eq!(fs::read(&log).unwrap()[1_024], 0);
+}
+
+#[test]
+fn files_that_are_removed_or_replaced_under_a_node_are_written_again() {
+    let folder = TempDir::new().unwrap();
+    let precious = folder.path().join("precious");
+    fs::write(&precious, "precious").unwrap();
+    let remove = |file: &Path| fs::remove_file(file).unwrap();
+    let truncate = |file: &Path| fs::write(file, "").unwrap();
+    let link = |file: &Path| {
+        remove(file);
+        symlink(&precious, file).unwrap();
+    };
+    let mut count = 0;
+    let mut agent = start(folder.path());
+    for mishap in [&remove as &dyn Fn(&Path), &truncate, &link] {
+        for step in 0..4 {
+            if step == 3 {
+                mishap(&folder.path().join("shared-keys"));
             }
-            thread::sleep(Duration::from_micros(20));
+            count += 1;
+            agent.connect().done(set(&count.to_string(), json!(1)));
         }
         agent.crash();
-        if is_saving() {
-            interrupted += 1;
-        }
+        agent = start(folder.path());
+        assert_eq!(keys(&agent).len(), count);
     }
-    println!("{interrupted} of {kills} kills left a file unfinished");
+    assert_eq!(fs::read_to_string(&precious).unwrap(), "precious");
 }
 
 #[test]
@@ -234,6 +278,13 @@ fn start(path: &Path) -> Agent {
 
 fn set(key: &str, value: Value) -> Value {
     json!({"do": "shared_set", "key": key, "value": value, "wait": true})
+}
+
+fn apply(keys: &mut BTreeMap<String, Value>, key: String, value: Option<Value>) {
+    match value {
+        Some(value) => keys.insert(key, value),
+        None => keys.remove(&key),
+    };
 }
 
 fn keys(agent: &Agent) -> BTreeMap<String, Value> {

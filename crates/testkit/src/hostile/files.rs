@@ -1,7 +1,8 @@
 //! Starts a node from a data directory with any contents.
 //!
-//! The first byte of the input selects the host's wall clock. The three files follow without their
-//! checksums, which are added here, and with `SEPARATOR` between them. An empty file is left out.
+//! The first byte of the input selects the host's wall clock. Frames follow, each as its time and
+//! its body, with `SEPARATOR` between them. The first is for `peers`, and the others are for
+//! `shared-keys`. The rest of the format is added here.
 
 use grapevine::internals::{START_MS, ValueId, with_core};
 use grapevine::sim::Sim;
@@ -12,9 +13,11 @@ use super::invariants;
 use crate::nodes::{addr, at};
 use crate::secs;
 
-const DIRECTORY: &str = "data";
-const NAMES: [&str; 3] = ["peers", "shared-keys", "shared-keys-recent"];
-const SEPARATOR: &[u8] = b"\n--\n";
+pub(super) const DIRECTORY: &str = "data";
+pub(super) const TABLE: &str = "shared-keys";
+pub(super) const SEPARATOR: &[u8] = b"\n--\n";
+/// The size of a file's header and commit marks.
+const PREFIX_BYTES: usize = 63;
 const YEAR_MS: i64 = 365 * 86_400_000;
 /// How far the wall clock is off when the node starts.
 const CLOCKS_MS: [i64; 4] = [0, YEAR_MS, -YEAR_MS, -(START_MS as i64)];
@@ -25,12 +28,9 @@ pub fn check(input: &[u8]) -> Option<usize> {
     let (clock, rest) = input.split_first()?;
     let clock_ms = CLOCKS_MS[usize::from(*clock) % CLOCKS_MS.len()];
     let sim = Sim::new(1);
-    for (name, bytes) in NAMES.into_iter().zip(split(rest, SEPARATOR)) {
-        if !bytes.is_empty() {
-            let checksum = ValueId::of(bytes).hash.to_be_bytes();
-            sim.engine().files(DIRECTORY).insert(name, [bytes, &checksum].concat());
-        }
-    }
+    let frames: Vec<&[u8]> = split(rest, SEPARATOR).collect();
+    let (peers, table) = frames.split_at_checked(1)?;
+    sim.engine().files(DIRECTORY).extend([("peers", file_of(peers)), (TABLE, file_of(table))]);
     let before = sim.engine().files(DIRECTORY).clone();
     let node = match sim.start_with_clock(host(), clock_ms) {
         Ok(node) => node,
@@ -60,33 +60,25 @@ pub fn check(input: &[u8]) -> Option<usize> {
     Some(restored)
 }
 
-/// The directory of a real node, after a full snapshot and after some more changes.
+/// The directory of a real node, after a snapshot and after some more changes.
 pub fn seeds() -> Vec<Vec<u8>> {
     let sim = Sim::new(1);
-    let node = sim.start(host()).unwrap();
     let _peers = [at(1).name("web-1"), at(2)].map(|peer| sim.start(peer.seed(addr(0))).unwrap());
-    let shared = SharedKeys::new(&node).unwrap();
-    sim.run_for(secs(5));
-    let save = || {
-        sim.run_for(secs(2));
+    // The first save of each run is a snapshot.
+    let run = |mode| {
+        let node = sim.start(host()).unwrap();
+        let shared = SharedKeys::new(&node).unwrap();
+        sim.run_for(secs(5));
+        shared.set("mode", mode).unwrap();
+        shared.set_with("brief", &1, SetOptions::new().ttl(secs(60))).unwrap();
+        shared.delete("old").unwrap();
+        node.stop();
         sim.engine().files(DIRECTORY).clone()
     };
-    shared.set("mode", "fast").unwrap();
-    shared.set_with("brief", &1, SetOptions::new().ttl(secs(5))).unwrap();
-    shared.delete("old").unwrap();
-    let first = save();
-    shared.set("mode", "slow").unwrap();
-    let second = save();
+    let [_, first, second] = ["off", "fast", "slow"].map(run);
 
-    let without_checksum = |file: &[u8]| file[..file.len() - size_of::<u64>()].to_vec();
-    let peers = without_checksum(&first["peers"]);
-    let full = without_checksum(&first["shared-keys"]);
-    // A table this small is always saved in full. With the earlier serial number, the later
-    // snapshot serves as the recent changes.
-    let mut recent = without_checksum(&second["shared-keys"]);
-    let serial_end = b"GVDD\x01\x09grapevine".len() + size_of::<u64>();
-    recent[..serial_end].copy_from_slice(&full[..serial_end]);
-    let files = [peers, full, recent];
+    // The later snapshot serves as an appended frame.
+    let files = [&first["peers"], &first[TABLE], &second[TABLE]].map(|file| snapshot_in(file));
     let mut inputs = Vec::new();
     for clock in 0..CLOCKS_MS.len() as u8 {
         for count in [2, 3] {
@@ -96,6 +88,31 @@ pub fn seeds() -> Vec<Vec<u8>> {
     inputs
 }
 
-fn host() -> Builder {
+pub(super) fn host() -> Builder {
     at(0).data_dir(DIRECTORY)
+}
+
+/// Encodes a file as PROTOCOL.md describes. Each part is a frame's time and body.
+fn file_of(parts: &[&[u8]]) -> Vec<u8> {
+    let size = PREFIX_BYTES + parts.iter().map(|part| part.len() + 16).sum::<usize>();
+    let size = (size as u64).to_be_bytes();
+    let mut file = [&b"GVDD\x01\x09grapevine"[..], &size].concat();
+    let mut last = checksum(&file);
+    file.extend([last, size, checksum(&size), size, checksum(&size)].concat());
+    for &part in parts {
+        let len = (part.len().saturating_sub(size_of::<u64>()) as u64).to_be_bytes();
+        last = checksum(&[&last, &len, part].concat());
+        file.extend([&len, part, &last].concat());
+    }
+    file
+}
+
+/// The time and the body of a file's first frame.
+fn snapshot_in(file: &[u8]) -> &[u8] {
+    let (len, rest) = file[PREFIX_BYTES..].split_first_chunk().unwrap();
+    &rest[..size_of::<u64>() + u64::from_be_bytes(*len) as usize]
+}
+
+fn checksum(bytes: &[u8]) -> [u8; 8] {
+    ValueId::of(bytes).hash.to_be_bytes()
 }

@@ -6,6 +6,7 @@ pub mod envelope;
 pub mod files;
 pub mod input;
 pub mod invariants;
+pub mod log;
 pub mod mutation;
 pub mod states;
 pub mod structure;

@@ -68,6 +68,7 @@ pub(super) enum Item {
     Overload(Overload),
     Operation(Operation),
     Fault(FaultKind),
+    TornAppend,
     Incident(Incident),
     Load(Load),
     Check(Rule),
@@ -109,7 +110,7 @@ impl Coverage {
         let incidents = Incident::VARIANTS.iter().copied().map(Item::Incident);
         let loads = Load::VARIANTS.iter().copied().map(Item::Load);
         let rules = Rule::VARIANTS.iter().copied().filter(|rule| *rule >= Rule::JoinsAreQuick);
-        let items = incidents.chain(loads).chain(rules.map(Item::Check));
+        let items = incidents.chain(loads).chain([Item::TornAppend]).chain(rules.map(Item::Check));
         items.filter(|item| self.get(*item) == 0).map(|item| item.to_string()).collect()
     }
 
@@ -120,6 +121,7 @@ impl Coverage {
     /// Counts the faults that affect single datagrams or events by their victims, because such a
     /// fault may begin and end without hitting any.
     pub(super) fn count_victims(&mut self, statistics: &Statistics) {
+        self.0.insert(Item::TornAppend, statistics.torn_appends);
         let victims = [
             (FaultKind::Loss, statistics.lost),
             (FaultKind::Duplication, statistics.duplicated),
@@ -176,6 +178,7 @@ impl fmt::Display for Item {
             Item::Overload(overload) => write!(f, "overload {overload:?}"),
             Item::Operation(operation) => write!(f, "operation {}", <&str>::from(operation)),
             Item::Fault(kind) => write!(f, "fault {}", kind.as_str()),
+            Item::TornAppend => write!(f, "torn appends"),
             Item::Incident(incident) => write!(f, "incident {incident:?}"),
             Item::Load(load) => write!(f, "load {load:?}"),
             Item::Check(rule) => write!(f, "check {rule:?}"),
@@ -190,7 +193,7 @@ fn all_items() -> impl Iterator<Item = Item> {
     let links = Trait::VARIANTS.iter().copied().map(Item::Links);
     let overloads = Overload::VARIANTS.iter().copied().map(Item::Overload);
     let operations = Operation::VARIANTS.iter().copied().map(Item::Operation);
-    let faults = FaultKind::ALL.iter().copied().map(Item::Fault);
+    let faults = FaultKind::ALL.iter().copied().map(Item::Fault).chain([Item::TornAppend]);
     // The engine checks the earlier rules at every step.
     let checked = Rule::NoWrongFailure..Rule::JoinsAreQuick;
     let rules = Rule::VARIANTS.iter().copied().filter(move |rule| checked.contains(rule));

@@ -40,6 +40,12 @@ impl Run<'_> {
         }
     }
 
+    /// Makes the saves of a process take a moment, so that a crash at this instant tears them.
+    pub(super) fn slow_down_disk(&self, id: usize) {
+        let mut engine = self.engine();
+        engine.disk_faults(data_dir(self.processes[id].member)).delay += Duration::from_millis(1);
+    }
+
     pub(super) fn disk_faults_since(&self, member: usize, since: Instant) -> Option<DiskFaults> {
         self.faults_since(since).find_map(|fault| match fault {
             Fault::Disk(it, faults) if *it == member => Some(*faults),

@@ -499,7 +499,11 @@ impl Run<'_> {
     pub(super) fn stop(&mut self, id: usize, exit: Exit) {
         self.note(format_args!("stops process {id}: {exit:?}"));
         self.look(id);
+        if exit == Exit::Crash {
+            self.slow_down_disk(id);
+        }
         self.share_last_words(id);
+        self.apply_disk_faults();
         let node = self.processes[id].node.clone();
         if exit == Exit::Leave && !self.processes[id].is_paused {
             self.leave(id);

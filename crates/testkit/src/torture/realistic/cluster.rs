@@ -172,6 +172,7 @@ impl Cluster {
         self.violations.extend(played.err());
         let simulated = self.now() - self.time_without_power;
         let engine = self.sim.engine();
+        self.coverage.count_victims(&engine.statistics());
         Outcome {
             statistics: engine.statistics(),
             coverage: self.coverage,

@@ -76,6 +76,7 @@ impl Cluster {
         // A confirmation means that even a slow disk has the write, and all that came before it.
         let saved = self.now().saturating_sub(self.spread());
         self.write_and_confirm(ids[1]);
+        self.begin_save(ids[1]);
         self.crash(ids[1]);
         self.doubt_messages(saved);
         let restarted = self.start_from_disk(hosts[1], saved)?;
@@ -94,6 +95,9 @@ impl Cluster {
         let saved = self.now().saturating_sub(self.spread());
         let ids = self.shuffled();
         let hosts = self.hosts_of(&ids);
+        for id in self.with_disks().into_iter().take(4) {
+            self.begin_save(id);
+        }
         for id in ids {
             self.crash(id);
         }
@@ -109,6 +113,16 @@ impl Cluster {
             self.work_for(pause)?;
         }
         self.settle()
+    }
+
+    /// Makes a write that a power cut at this instant would tear.
+    fn begin_save(&mut self, id: usize) {
+        let key = self.rng.usize(..self.keys);
+        let Some(write) = self.write_something(id, key) else { return };
+        let path = data_dir(self.hosts_of(&[id])[0]);
+        self.sim.engine().disk_faults(&path).delay += ms(100);
+        let _ = write.wait_replicated(Duration::ZERO);
+        self.sim.engine().disk_faults(&path).delay -= ms(100);
     }
 
     /// Starts a member, and checks what it reads before it has heard from any peer.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use grapevine::Value;
 use grapevine_testkit::hostile::states::Scene;
-use grapevine_testkit::hostile::{envelope, files, input, values};
+use grapevine_testkit::hostile::{envelope, files, input, log, values};
 
 fn folder(target: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../lab/fuzz/corpus").join(target)
@@ -65,6 +65,16 @@ fn no_data_directory_of_the_corpus_violates_an_invariant() {
     }
 }
 
+/// Runs the `log` fuzz target on its seeds, and on each input of its corpus.
+#[test]
+fn no_log_of_the_corpus_loses_a_write_silently() {
+    assert_eq!(log::seeds().map(|seed| log::check(&seed).unwrap()), [true, false, false, false]);
+    for (file, bytes) in corpus("log") {
+        println!("{}", file.display());
+        log::check(&bytes);
+    }
+}
+
 /// Writes the inputs from which the corpus was made: real datagrams, in their order.
 /// `docs/internals/CONTRIBUTING.md` describes the next steps.
 #[test]
@@ -84,6 +94,7 @@ fn make_the_seeds_of_the_corpus() {
     });
     write(&seeds("envelope"), envelopes.collect());
     write(&seeds("files"), files::seeds().into_iter().collect());
+    write(&seeds("log"), log::seeds().into());
     let values = [
         Value::encode(&()),
         Value::encode(&true),
@@ -94,7 +105,7 @@ fn make_the_seeds_of_the_corpus() {
         Value::encode("some \"words\"\n\u{1}"),
         Value::encode(&[[1, 2], [3, 4]]),
         Value::encode(&std::collections::BTreeMap::from([("a", Some(1)), ("b", None)])),
-        Value::encode(&std::collections::BTreeMap::from([((1, 2), 'x')])),
+        Ok(Value::from_msgpack([0x81, 0x92, 1, 2, 0xa1, b'x'])),
         Value::encode(&serde_json::json!({"a": [{"b": null}], "c": {}})),
         Ok(Value::from_msgpack([0xc4, 3, 1, 2, 3])),
         Ok(Value::from_msgpack([0xd6, 0xff, 1, 2, 3, 4])),

@@ -106,7 +106,7 @@ fn files_shrink_once_keys_are_long_gone() {
     let member = alone(sim);
     super::set_and_delete(&member, "job", 5_000, Some(secs(5)));
     sim.run_for(secs(70));
-    assert!(sim.engine().files("0").values().map(Vec::len).sum::<usize>() < 60_000);
+    assert!(sim.engine().files("0").values().map(Vec::len).sum::<usize>() < 90_000);
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn damaged_files_are_neither_ignored_nor_overwritten() {
         assert_eq!(sim.start(at(1).data_dir("0")).unwrap_err().code(), "data_dir");
         drop(member);
         let intact = sim.engine().files("0").clone();
-        assert_eq!(intact.len(), 3);
+        assert_eq!(intact.len(), 2);
         for name in intact.keys() {
             let mut damaged = intact.clone();
             damaged.get_mut(name).unwrap().pop();
@@ -315,22 +315,13 @@ fn small_writes_to_a_large_table_cause_little_io() {
     }
     sim.run_for(secs(2));
     let writes = sized(300, 1_500);
-    let measure = |name: &str, wait: &dyn Fn(SharedWrite)| {
-        let start = sim.elapsed();
-        let before = node.stats().saved_bytes;
-        for number in 0..writes {
-            wait(shared.set(&format!("{name}/{number}"), "a small value").unwrap());
-        }
-        let time = sim.elapsed() - start;
-        let rate = (node.stats().saved_bytes - before) * 1_000 / time.as_millis() as u64;
-        println!("{name}: {writes} writes in {time:?}, saving {rate} bytes per second");
-        (time / writes, rate)
-    };
-    let (_, rate) = measure("steady", &|_| sim.run_for(secs(1)));
-    assert!(rate < 60_000);
-    let (latency, rate) = measure("loop", &|write| write.wait_replicated(secs(2)).unwrap());
-    // A snapshot holds writers up for a second at most, so one of 16 MB comes on top of the limit.
-    assert!(latency < ms(40) && rate < sized(2_500_000, 4_000_000));
+    let start = sim.elapsed();
+    let before = node.stats().saved_bytes;
+    for number in 0..writes {
+        confirm(shared.set(&format!("small/{number}"), "a small value"));
+    }
+    assert!(sim.elapsed() - start < ms(1), "nothing but the disk holds a writer up");
+    assert!(node.stats().saved_bytes - before < 150 * writes);
 }
 
 #[test]
@@ -431,7 +422,7 @@ fn cluster(sim: &Sim, size: u8) -> Vec<Member> {
     start_all(sim, size, |it| host(it).seed(addr(0))).into_iter().map(Member::new).collect()
 }
 
-fn alone(sim: &Sim) -> Member {
+pub(super) fn alone(sim: &Sim) -> Member {
     start_with_clock(sim, 0)
 }
 

@@ -10,6 +10,7 @@ mod deletion;
 mod disk;
 mod handover;
 mod identity;
+mod log;
 mod links;
 mod ordering;
 mod survival;

@@ -114,7 +114,7 @@ fn node_starts_from_a_released_data_directory() {
         assert!(peer.member(node.addr()).is_some(), "it remembers its peer");
 
         let keys: Vec<_> = shared.list("").iter().map(|entry| entry.key.to_string()).collect();
-        assert_eq!(keys, ["ballast", "changed", "large", "lease"]);
+        assert_eq!(keys, ["changed", "large", "lease"]);
         assert_eq!(shared.get("changed").unwrap().as_str(), Some("new"));
         assert_eq!(shared.get("large").unwrap().decode::<Vec<u32>>().unwrap(), large());
         let ttl = shared.entry("lease").unwrap().ttl.unwrap();
@@ -122,7 +122,7 @@ fn node_starts_from_a_released_data_directory() {
     }
 }
 
-/// Returns the files of a node whose latest changes are only in `shared-keys-recent`.
+/// Returns the files of a node whose latest changes were appended to its snapshot.
 fn data_directory() -> BTreeMap<&'static str, Vec<u8>> {
     let sim = checked_sim(1);
     let _peer = sim.start(at(1)).unwrap();
@@ -130,18 +130,17 @@ fn data_directory() -> BTreeMap<&'static str, Vec<u8>> {
     let shared = SharedKeys::new(&node).unwrap();
     node.wait_joined(secs(60)).unwrap();
     shared.set("large", &large()).unwrap();
-    // A snapshot that is smaller than a disk block is always rewritten whole.
-    shared.set("ballast", &large()).unwrap();
     shared.set("changed", "old").unwrap();
     shared.set("deleted", "old").unwrap();
     shared.set_with("lease", &1, SetOptions::new().ttl(secs(3_600))).unwrap();
     shared.set_with("expired", &1, SetOptions::new().ttl(secs(60))).unwrap();
     sim.run_for(secs(5));
     shared.set("changed", "new").unwrap();
+    sim.run_for(secs(2));
     shared.delete("deleted").unwrap();
     sim.run_for(secs(5));
     let files = sim.engine().files("data").clone();
-    assert!(files.keys().eq(&["peers", "shared-keys", "shared-keys-recent"]));
+    assert!(files.keys().eq(&["peers", "shared-keys"]));
     files
 }
 
