@@ -15,6 +15,7 @@ use crate::protocol::clock::Limiter;
 use crate::protocol::departures::Departures;
 use crate::protocol::headway::Headway;
 use crate::protocol::incidents::Incidents;
+use crate::protocol::join::Readiness;
 use crate::protocol::output::Output;
 use crate::protocol::path::{
     Delays, Estimate, Estimates, Path, ReplyBudget, RoundTrip, Sender, Tokens, Uplink,
@@ -98,14 +99,12 @@ pub(crate) struct Context {
     pub(crate) epoch_ms: u64,
     /// How far the wall clock has been adjusted since then.
     pub(crate) clock_adjustment_ms: i64,
-    /// Whether this node has received the state of its cluster, or has started a cluster.
-    pub(crate) has_joined: bool,
+    /// Only `join` changes this.
+    pub(crate) readiness: Readiness,
     /// Whether this node hasn't joined in time, and has fallen back on its saved table.
     pub(crate) has_booted_offline: bool,
     /// Whether this node is fetching a peer's table for the first time.
     pub(crate) awaits_table: bool,
-    /// Whether this node's address is only a placeholder, which peers must not learn.
-    pub(crate) is_provisional: bool,
     pub(crate) rng: Rng,
     pub(crate) stats: Stats,
     pub(crate) incidents: Incidents,
@@ -157,10 +156,9 @@ impl Context {
             awake: now,
             epoch_ms: 0,
             clock_adjustment_ms: 0,
-            has_joined: false,
+            readiness: Readiness::Searching,
             has_booted_offline: false,
             awaits_table: false,
-            is_provisional: false,
             stats: Stats::default(),
             incidents: Incidents::default(),
             round_trip: RoundTrip::UNKNOWN,
@@ -203,14 +201,22 @@ impl Context {
         unadjusted.saturating_add_signed(self.clock_adjustment_ms.saturating_mul(1_000))
     }
 
+    pub(crate) fn has_joined(&self) -> bool {
+        self.readiness == Readiness::Ready
+    }
+
+    pub(crate) fn is_provisional(&self) -> bool {
+        self.readiness == Readiness::Provisional
+    }
+
     /// Whether newcomers can't rely on this node to have the cluster's state.
     pub(crate) fn may_lack_state(&self) -> bool {
-        !self.has_joined || self.awaits_table
+        !self.has_joined() || self.awaits_table
     }
 
     /// Whether the table is as good as it gets, so that applications may rely on it.
     pub(crate) fn is_table_readable(&self) -> bool {
-        self.has_joined || self.has_booted_offline
+        self.has_joined() || self.has_booted_offline
     }
 
     /// About how many bytes it takes to send all maps and shared keys.

@@ -62,7 +62,7 @@ impl Maps<'_> {
     }
 
     pub(crate) fn has_joined(&self) -> bool {
-        self.0.has_joined
+        self.0.has_joined()
     }
 
     pub(crate) fn is_table_readable(&self) -> bool {

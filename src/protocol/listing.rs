@@ -302,7 +302,7 @@ pub(super) fn settle_names(cx: &mut Context) {
 
 /// Gives a name to the member with the best claim.
 fn settle(cx: &mut Context, name: &Name) {
-    let Some(best) = best_claimant(&cx.members, name, cx.has_joined) else { return };
+    let Some(best) = best_claimant(&cx.members, name, cx.has_joined()) else { return };
     match cx.members.select(name) {
         None => show(cx, best),
         Some(holder) => {
@@ -339,7 +339,7 @@ fn is_handover_due(cx: &Context, holder: PeerAddr, best: PeerAddr) -> bool {
     }
     // This node doesn't need to wait for itself, and doesn't wait at all while it is joining.
     let Some(claimant) = cx.members.get(best) else { return true };
-    if !cx.has_joined {
+    if !cx.has_joined() {
         return true;
     }
     let came_first =

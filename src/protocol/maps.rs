@@ -235,7 +235,7 @@ pub(super) fn apply(
         }
         entry.to_entry(age, &mut keys)
     });
-    let has_joined = cx.has_joined;
+    let has_joined = cx.has_joined();
     let mut applied = Applied::Nothing;
     let mut has_all_values = true;
     change_copy(cx, owner, |copy, changed| {

@@ -40,7 +40,7 @@ impl Core {
     /// datagrams nor starts a cluster, because either would make the address final.
     pub fn set_provisional(&mut self, is_provisional: bool) {
         if self.can_change_address() {
-            self.cx.is_provisional = is_provisional;
+            self.joiner.set_provisional(&mut self.cx, is_provisional);
         }
     }
 

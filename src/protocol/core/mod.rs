@@ -308,7 +308,7 @@ impl Core {
         self.step(now, out, |core| {
             core.cx.stats.datagrams_received += 1;
             core.cx.stats.bytes_received += datagram.len() as u64;
-            if core.cx.is_provisional {
+            if core.cx.is_provisional() {
                 return;
             }
             let mut buffer = std::mem::take(&mut core.opened);

@@ -575,7 +575,7 @@ impl Observers {
 
     /// Probes members whose heartbeats are late, and reports any that stay silent.
     pub(crate) fn handle_deadline(&mut self, cx: &mut Context, isolation: &mut Isolation) {
-        self.timeouts.set_distance(cx.round_trip.mean(), cx.has_joined);
+        self.timeouts.set_distance(cx.round_trip.mean(), cx.has_joined());
         for index in 0..self.observed.len() {
             if cx.awake >= self.timeouts.due(&self.observed[index]) {
                 self.handle_silence(cx, index, isolation);

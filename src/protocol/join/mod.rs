@@ -1,36 +1,11 @@
 //! Finding the cluster. [`Joiner`] drives each join from start to finish. Afterward, it keeps
 //! looking for missing seeds and peers, because they may be the other half of a split cluster.
 //!
-//! # When a node is ready
-//!
-//! A node with a provisional address never is. Any other node becomes ready in one of four ways,
-//! and then stays ready until it leaves:
-//!
-//! 1. **Nobody can be looking for it**, because it has no seeds, no remembered peers and no fixed
-//!    port. It is ready at once.
-//! 2. **It has joined a peer that is ready**, through its seeds or a requested join. It knows the
-//!    same members as that peer, and has all of their maps and the shared keys (see `progress`).
-//! 3. **It starts a cluster with a peer that isn't ready either.** It has waited for its seeds, has
-//!    the same state as above, and every live peer, and any other node that has been in touch, has
-//!    said that it isn't ready (or has had ten times as long to do so). One of these is also true:
-//!    - It is a seed, unless its table is *missing*: its data directory has none, and it lists other
-//!      seeds, which may have the cluster's table.
-//!    - It is a seed whose table is missing, and it now has the peer's table. If that is empty, the
-//!      peer is a seed too.
-//!    - It isn't a seed, but has a saved table. If that is empty, none of its seeds is alive.
-//!    - The application has asked it to join that peer.
-//! 4. **It starts a cluster alone.** It is a seed whose table isn't missing, has no live peers,
-//!    isn't waiting for the rest of a peer's table, and has waited for its seeds. That wait is ten
-//!    times as long after signs of a running cluster.
-//!
-//! A node that has lost touch while it was fetching the table doesn't start a cluster while the
-//! member that had it is listed as failed, unless it has a saved table (see `shared::repair`).
-//!
-//! A node is a seed if it has no seeds, or finds itself among them. A node that falls back on its
-//! saved table is not ready; it only lets applications read the shared keys.
+//! `readiness` has the rules for when a node is ready, and when it may start a cluster.
 
 mod contacts;
 mod progress;
+mod readiness;
 mod remembered;
 mod seed;
 
@@ -54,6 +29,8 @@ use crate::stats::Refusal;
 
 use contacts::{ANYONE, Contact, Contacts, as_seed, is_own_seed};
 use progress::Join;
+pub(super) use readiness::Readiness;
+use readiness::{Facts, Heard, Role, Waited};
 use remembered::Remembered;
 pub(super) use seed::Answer;
 use seed::Seed;
@@ -130,15 +107,9 @@ impl Joiner {
     pub(super) fn new(cx: &mut Context) -> Joiner {
         let seeds: Vec<String> =
             cx.config.seeds.iter().flat_map(|seed| seed_with_port(seed)).collect();
-        // A node on a fixed port may be the restarted seed of a cluster that has yet to find it.
-        let has_fixed_port = cx.config.bind.port() != 0;
-        cx.has_joined = seeds.is_empty() && !has_fixed_port;
         let contacts = Contacts::new(&seeds);
-        let mut initial = Join::new(cx.now, &cx.members, cx.config.interval, seeds);
-        if cx.has_joined {
-            initial.end();
-        }
-        Joiner {
+        let initial = Join::new(cx.now, &cx.members, cx.config.interval, seeds);
+        let mut joiner = Joiner {
             initial,
             requests: Vec::new(),
             requests_so_far: 0,
@@ -155,6 +126,16 @@ impl Joiner {
             intervals_since_routine: 0,
             intervals_between_routines: 1,
             warnings: Limiter::default(),
+        };
+        joiner.start(cx);
+        joiner
+    }
+
+    /// Sets the state that the node starts in.
+    fn start(&mut self, cx: &mut Context) {
+        cx.readiness = readiness::next(Readiness::Searching, self.facts(cx));
+        if cx.has_joined() {
+            self.initial.end();
         }
     }
 
@@ -204,7 +185,7 @@ impl Joiner {
                         changed or backed up (if the cluster is gone for good, make this node a seed)";
             parts.push(text.to_owned());
         }
-        if id.is_none() && self.is_waiting_for_second_seed(cx.me()) {
+        if id.is_none() && self.initial.is_searching() && self.role(cx) == Role::BlankSeed {
             let text = "this seed's data directory has no shared keys, so it waits for a second \
                         seed or a member that has them (if the cluster is new, or its keys are lost \
                         for good, start this node once with itself as the only seed)";
@@ -246,7 +227,7 @@ impl Joiner {
         if self.has_recalled_peers && self.initial.is_done() {
             // Even without seeds, this node is not the first of its cluster.
             self.initial = Join::new(cx.now, &cx.members, cx.config.interval, Vec::new());
-            cx.has_joined = false;
+            self.start(cx);
         }
         Ok(())
     }
@@ -326,10 +307,17 @@ impl Joiner {
                 self.sign_of_a_cluster = None;
             }
             self.has_met_ready_peer = peer_has_joined;
-            let starts_cluster = are_all_newcomers
-                && self.initial.has_waited(cx.now, cx.me())
-                && self.may_start_cluster_with(cx, peer, heartbeat.table_sum);
-            if peer_has_joined || starts_cluster {
+            let heard = if peer_has_joined {
+                Heard::ReadyPeer
+            } else if !are_all_newcomers {
+                Heard::Peers
+            } else if self.is_witness(cx, peer, heartbeat.table_sum) {
+                Heard::Witness
+            } else {
+                Heard::Newcomer
+            };
+            cx.readiness = readiness::next(cx.readiness, Facts { heard, ..self.facts(cx) });
+            if cx.readiness == Readiness::Fetching {
                 self.initial.agree(cx, peer, heartbeat);
             }
         }
@@ -338,7 +326,8 @@ impl Joiner {
                 continue;
             }
             let has_waited = join.has_waited(cx.now, cx.me());
-            let has_cluster = peer_has_joined || has_waited && (are_all_newcomers || cx.has_joined);
+            let has_cluster =
+                peer_has_joined || has_waited && (are_all_newcomers || cx.has_joined());
             // Any other peer may be from this node's own side, and know little of the seeds' cluster.
             if has_cluster && join.live_seeds(&cx.members).any(|seed| seed == peer) {
                 join.agree(cx, peer, heartbeat);
@@ -374,27 +363,6 @@ impl Joiner {
         }
         // Becoming a member takes a second round trip.
         !self.strangers.iter().any(|(peer, at)| cx.members.get(*peer).is_none() && is_recent(*at))
-    }
-
-    /// Whether this node may start a cluster with a peer that is joining too.
-    fn may_start_cluster_with(&self, cx: &Context, peer: PeerAddr, table_sum: u64) -> bool {
-        let has_keys = cx.table.sum() != 0;
-        let mut live_seeds = self.initial.live_seeds(&cx.members);
-        if self.is_waiting_for_second_seed(cx.me()) {
-            return table_sum == cx.table.sum() && (has_keys || live_seeds.any(|it| it == peer));
-        }
-        let can_stand_in =
-            self.saved_table == SavedTable::Found && (has_keys || live_seeds.next().is_none());
-        self.initial.is_seed() || can_stand_in
-    }
-
-    /// Whether this is a seed that may have lost its disk. If it started a cluster, applications
-    /// would find their settings missing, and the defaults that they write would win everywhere.
-    fn is_waiting_for_second_seed(&self, me: PeerAddr) -> bool {
-        self.initial.is_searching()
-            && self.initial.is_seed()
-            && self.saved_table == SavedTable::Missing
-            && self.has_other_seeds(me)
     }
 
     /// Whether this node answers a contact that isn't meant for its generation.
@@ -440,7 +408,7 @@ impl Joiner {
     /// Notes that a member has answered, or is trying to reach this node. On a bad network, a join
     /// takes many attempts.
     pub(super) fn contacted(&mut self, cx: &Context, peer: PeerAddr) {
-        if cx.has_joined {
+        if cx.has_joined() {
             return;
         }
         self.sign_of_a_cluster = Some(cx.now);
@@ -454,7 +422,7 @@ impl Joiner {
     /// Notes a refused datagram, which may still be evidence of a running cluster: a seed with
     /// different encryption keys, or another cluster name.
     pub(super) fn refused(&mut self, cx: &Context, from: SocketAddr, reason: Refusal) {
-        if cx.has_joined {
+        if cx.has_joined() {
             return;
         }
         let is_seed = |seed: &Seed| seed.addresses().any(|peer| peer.socket_addr() == from);
@@ -492,7 +460,7 @@ impl Joiner {
         is_fetching: impl Fn(Instant, Instant) -> bool,
     ) {
         self.fall_back_if_offline(cx);
-        if cx.is_provisional {
+        if cx.is_provisional() {
             return;
         }
         for Request { join, .. } in &mut self.requests {
@@ -505,14 +473,15 @@ impl Joiner {
                 self.initial.end();
             }
         }
-        if cx.has_joined {
+        if cx.has_joined() {
             return;
         }
         self.initial.advance(cx, &is_fetching);
-        if !cx.awaits_table && self.should_start_cluster(cx.now, &cx.members) {
+        let next = readiness::next(cx.readiness, self.facts(cx));
+        if next != Readiness::Ready {
+            cx.readiness = next;
+        } else {
             self.initial.end();
-        }
-        if self.initial.is_done() {
             become_ready(cx);
             self.newcomers = BTreeSet::new();
             self.strangers = Vec::new();
@@ -540,12 +509,55 @@ impl Joiner {
         }
     }
 
-    /// Whether this node should stop searching, and become the first member of a cluster.
-    fn should_start_cluster(&self, now: Instant, members: &Members) -> bool {
-        let may_start = self.initial.is_seed() && !self.is_waiting_for_second_seed(members.me());
-        if !may_start || !members.alive().is_empty() {
-            return false;
+    /// Marks this node's address as a placeholder, or as usable again.
+    pub(super) fn set_provisional(&mut self, cx: &mut Context, is_address_provisional: bool) {
+        // Time spent on another address doesn't count.
+        let facts = Facts { is_address_provisional, waited: Waited::Briefly, ..self.facts(cx) };
+        cx.readiness = readiness::next(cx.readiness, facts);
+    }
+
+    // The facts that readiness depends on.
+
+    /// What is known between heartbeats.
+    fn facts(&self, cx: &Context) -> Facts {
+        let heard = if cx.awaits_table || !cx.members.alive().is_empty() {
+            Heard::Peers
+        } else if self.has_signs_of_a_cluster(cx.now, &cx.members) {
+            Heard::Signs
+        } else {
+            Heard::Nothing
+        };
+        Facts {
+            is_address_provisional: cx.is_provisional(),
+            role: self.role(cx),
+            waited: self.initial.waited(cx.now, cx.me()),
+            heard,
+            fetch: self.initial.fetch(),
         }
+    }
+
+    fn role(&self, cx: &Context) -> Role {
+        // A node on a fixed port may be the restarted seed of a cluster that has yet to find it.
+        let has_fixed_port = cx.config.bind.port() != 0;
+        if self.initial.seeds.is_empty() && !has_fixed_port && !self.has_recalled_peers {
+            return Role::Unsought;
+        }
+        if self.initial.is_seed() {
+            let is_blank = self.saved_table == SavedTable::Missing && self.has_other_seeds(cx.me());
+            return if is_blank { Role::BlankSeed } else { Role::Seed };
+        }
+        let can_stand_in = self.saved_table == SavedTable::Found
+            && (cx.table.sum() != 0 || self.initial.live_seeds(&cx.members).next().is_none());
+        if can_stand_in { Role::StandIn } else { Role::Follower }
+    }
+
+    /// See [`Heard::Witness`].
+    fn is_witness(&self, cx: &Context, peer: PeerAddr, table_sum: u64) -> bool {
+        let is_seed = || self.initial.live_seeds(&cx.members).any(|seed| seed == peer);
+        table_sum == cx.table.sum() && (table_sum != 0 || is_seed())
+    }
+
+    fn has_signs_of_a_cluster(&self, now: Instant, members: &Members) -> bool {
         // A visitor that has said goodbye since then explains the sign.
         let last_to_leave = members.in_state(MemberState::Left).last();
         let last_leave = last_to_leave.and_then(|peer| members.get(*peer)).map(Member::since);
@@ -553,10 +565,7 @@ impl Joiner {
         // the others time to answer.
         let is_sign = |join: &Join| !join.is_seed() || !join.has_waited(now, members.me());
         let is_asking = self.requests.iter().any(|request| is_sign(&request.join));
-        if self.sign_of_a_cluster > last_leave || is_asking {
-            return self.initial.has_waited_long(now);
-        }
-        self.initial.has_waited(now, members.me())
+        self.sign_of_a_cluster > last_leave || is_asking
     }
 
     // Looking for the rest of the cluster.
@@ -773,7 +782,7 @@ fn become_ready(cx: &mut Context) {
     // Settle names while this node still counts as joining, so that each goes to its most senior
     // claimant without the usual delay.
     listing::settle_names(cx);
-    cx.has_joined = true;
+    cx.readiness = Readiness::Ready;
     listing::settle_names(cx);
     cx.out.has_progress = true;
     let text = match cx.members.alive().len() {

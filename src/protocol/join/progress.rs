@@ -14,6 +14,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::join::contacts::Contacts;
+use crate::protocol::join::readiness::{Fetch, Waited};
 use crate::protocol::join::seed::{Answer, Seed};
 use crate::protocol::membership;
 use crate::protocol::state::{Member, Members, Progress};
@@ -145,15 +146,27 @@ impl Join {
 
     /// Whether a running cluster has had time to answer, or to find this node as its seed.
     pub(super) fn has_waited(&self, now: Instant, me: PeerAddr) -> bool {
-        if self.seeds.iter().any(|seed| seed.is_untried(me)) {
-            // DNS may be slow, or may return a very long list of addresses.
-            return self.has_waited_long(now);
-        }
-        now >= self.waiting_since + self.patience()
+        self.waited(now, me) >= Waited::Enough
     }
 
-    pub(super) fn has_waited_long(&self, now: Instant) -> bool {
-        now >= self.waiting_since + self.long_patience()
+    pub(super) fn waited(&self, now: Instant, me: PeerAddr) -> Waited {
+        // DNS may be slow, or may return a very long list of addresses.
+        let has_tried_all = || !self.seeds.iter().any(|seed| seed.is_untried(me));
+        if now >= self.waiting_since + self.long_patience() {
+            Waited::Long
+        } else if now >= self.waiting_since + self.patience() && has_tried_all() {
+            Waited::Enough
+        } else {
+            Waited::Briefly
+        }
+    }
+
+    pub(super) fn fetch(&self) -> Fetch {
+        match self.phase {
+            Phase::Searching => Fetch::Idle,
+            Phase::Entries { .. } | Phase::Values { .. } => Fetch::Running,
+            Phase::Done => Fetch::Complete,
+        }
     }
 
     /// Notes the result of contacting an address, in case it belongs to a seed.
@@ -320,8 +333,8 @@ impl Join {
     /// Describes what happened with each seed, and what is still missing.
     pub(super) fn report(&self, cx: &Context) -> Vec<String> {
         let mut parts: Vec<String> =
-            self.seeds.iter().map(|seed| seed.report(cx.me(), cx.is_provisional)).collect();
-        if cx.is_provisional {
+            self.seeds.iter().map(|seed| seed.report(cx.me(), cx.is_provisional())).collect();
+        if cx.is_provisional() {
             let advice = "wait for the network and DNS, or set `interface` or `advertise`";
             parts.push(format!("this node only has a provisional address ({advice})"));
         } else if let Some(peer) = over_limit(&cx.members) {

@@ -61,7 +61,7 @@ pub(crate) fn confirm(cx: &mut Context, peer: PeerAddr) {
     if cx.members.is_doubted(peer) {
         believe(cx, peer);
         // To a joining node every member is new, so that isn't worth a rumor.
-        if cx.has_joined {
+        if cx.has_joined() {
             cx.notify(Notice::RecordChanged(peer));
         }
     }

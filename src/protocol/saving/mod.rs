@@ -289,7 +289,7 @@ impl Saver {
         let Some(old) = self.snapshot else {
             // The next run takes any table on disk for the whole one, so the first waits for the
             // join.
-            return cx.has_joined.then(|| keys(None));
+            return cx.has_joined().then(|| keys(None));
         };
         let was_stepped = new.epoch_ms.abs_diff(old.epoch_ms) >= CLOCK_STEP_MS;
         let needs_new_time = was_stepped && table.next_deadline().is_some();

@@ -188,7 +188,8 @@ impl Receipts {
             let peer = PeerAddr::from(holder.to);
             cx.members.is_alive(peer) && cx.path_to(peer).receiver == holder.receiver
         };
-        let is_unfinished = cx.has_joined && self.is_waiting() && self.has_candidates(&cx.members);
+        let is_unfinished =
+            cx.has_joined() && self.is_waiting() && self.has_candidates(&cx.members);
         if is_unfinished
             && !self.holder.is_some_and(is_running)
             && let Some(key) = cx.table.rows().first_key()

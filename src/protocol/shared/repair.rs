@@ -193,7 +193,7 @@ impl Repair {
     /// A running cluster may find a node after it has started on its own. The node must know that
     /// it lacks the table before it knows the members, or it would seem complete to newcomers.
     pub(crate) fn handle_introduction(&mut self, cx: &Context, sender: &Sender, sum: u64) {
-        if cx.has_joined && self.may_lack_table(cx) && !has_all_of(&cx.table, sum) {
+        if cx.has_joined() && self.may_lack_table(cx) && !has_all_of(&cx.table, sum) {
             self.has_source_until = cx.now + cx.config.interval * SOURCE_INTERVALS;
             self.add(Candidate::new(cx, sender, sum));
         }
@@ -368,7 +368,7 @@ impl Repair {
 
     /// Whether this node has nothing of the cluster's table yet, or only a part.
     fn may_lack_table(&self, cx: &Context) -> bool {
-        if !cx.has_joined {
+        if !cx.has_joined() {
             return self.complete_at.is_none();
         }
         !self.has_compared && (cx.awaits_table || cx.table.changes() == 0)
@@ -499,7 +499,7 @@ impl Repair {
         if !has_all_of(&cx.table, candidate.sum) {
             // One established member's table is enough for the first join. Whatever else the
             // other newcomers have saved arrives once they have joined too.
-            return candidate.handover.is_none() && !cx.has_joined && self.complete_at.is_some();
+            return candidate.handover.is_none() && !cx.has_joined() && self.complete_at.is_some();
         }
         self.note_complete(candidate);
         if let Some(Handover { changes, .. }) = candidate.handover {
@@ -519,7 +519,7 @@ impl Repair {
                 continue;
             }
             // What a newcomer lacks is no news to anyone else.
-            let is_recent = cx.has_joined && self.has_compared;
+            let is_recent = cx.has_joined() && self.has_compared;
             let pull = Pull::of_table(candidate.path, &cx.table, candidate.since(), is_recent);
             self.running.push(Running { pull, candidate: Some(candidate) });
         }

@@ -646,7 +646,7 @@ impl Transfers {
 
 /// The entries that this node fetches. Transient ones from before its join are of no use to it.
 fn usual_scope(cx: &Context) -> Scope {
-    if cx.has_joined { Scope::All } else { Scope::Lasting }
+    if cx.has_joined() { Scope::All } else { Scope::Lasting }
 }
 
 fn in_flight<'a>(transfers: impl Iterator<Item = &'a Transfer>) -> usize {
