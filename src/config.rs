@@ -68,7 +68,7 @@ pub struct Config {
     ///
     /// On Linux, the node also sends from the chosen address.
     ///
-    /// A node with seeds keeps revisiting this choice until it has joined or met a peer, so it can
+    /// A node with seeds keeps revisiting this choice until it has met a peer, so it can
     /// start before the network or DNS is up. While there is no clear choice, it uses a provisional
     /// address and neither joins nor starts a cluster. When the address changes, the node's own
     /// entries are reported as deleted at the old address and set at the new one.
@@ -280,7 +280,7 @@ pub struct Limits {
     /// Lower this if the socket's receive buffer can't hold that many.
     pub transfer_datagrams: usize,
     /// The maximum number of events queued for each subscriber, from 1 to 1,048,576. Defaults to
-    /// 4,096.
+    /// 4,096. A queue also holds no more than 16 MiB of keys and values.
     ///
     /// When the queue is full, the oldest event is dropped and the subscriber receives
     /// [`Event::Missed`](crate::event::Event::Missed).

@@ -205,6 +205,26 @@ pub enum Event {
         /// The name that both nodes claim.
         name: Name,
     },
+    /// This node has the state of its cluster, or has started one, so
+    /// [`Node::wait_joined`](crate::node::Node::wait_joined) no longer blocks.
+    ///
+    /// You can't subscribe too late: if the node is ready already, a new subscription gets this
+    /// event right away, after the [current state](EventFilter::with_current_state).
+    Ready,
+    /// A peer has emitted [`Event::PeerFailed`] for this node, so it may have taken over this node's
+    /// work. Give that work up, or claim it again.
+    ///
+    /// The event comes once the peer lists this node as alive again, and also during the failure if
+    /// the peer's datagrams still get through. One event can stand for many peers, and there is at
+    /// most one per interval. The fault may be the peer's: a member that was cut off has reported
+    /// everyone else as failed.
+    #[non_exhaustive]
+    ReportedFailed {
+        /// The address of a peer that has reported this node.
+        peer: PeerAddr,
+        /// That peer's name.
+        name: Name,
+    },
 }
 
 impl EventKind {
@@ -234,7 +254,8 @@ impl Event {
             | Event::Update { peer, .. }
             | Event::Delete { peer, .. }
             | Event::Expire { peer, .. }
-            | Event::NameConflict { peer, .. } => Some(*peer),
+            | Event::NameConflict { peer, .. }
+            | Event::ReportedFailed { peer, .. } => Some(*peer),
             _ => None,
         }
     }
@@ -249,7 +270,8 @@ impl Event {
             | Event::Update { name, .. }
             | Event::Delete { name, .. }
             | Event::Expire { name, .. }
-            | Event::NameConflict { name, .. } => Some(name),
+            | Event::NameConflict { name, .. }
+            | Event::ReportedFailed { name, .. } => Some(name),
             _ => None,
         }
     }
@@ -282,6 +304,7 @@ pub struct EventFilter {
     kinds: Option<Vec<EventKind>>,
     key_prefix: Option<String>,
     wants_current_state: bool,
+    is_for_watch: bool,
 }
 
 impl EventFilter {
@@ -320,6 +343,16 @@ impl EventFilter {
 
     pub(crate) fn wants_current_state(&self) -> bool {
         self.wants_current_state
+    }
+
+    /// Selects what a watch needs, which is only where to look again.
+    pub(crate) fn for_watch(prefix: &str) -> Self {
+        let kinds = EventKind::ALL.iter().copied().filter(|kind| *kind != EventKind::Ready);
+        EventFilter { is_for_watch: true, ..EventFilter::all().kinds(kinds).key_prefix(prefix) }
+    }
+
+    pub(crate) fn is_for_watch(&self) -> bool {
+        self.is_for_watch
     }
 
     /// Also selects the events of this kind.

@@ -136,7 +136,9 @@ typedef enum gv_event_kind {
     GV_WRONG_CLUSTER = 12,    /* the node at `peer` belongs to another cluster */
     GV_MISSED = 13,           /* `number` events were lost; the current state follows */
     GV_STOPPED = 14,          /* the node has stopped; this is the last event */
-    GV_NAME_CONFLICT = 15     /* the live member at `peer` is using this node's name */
+    GV_NAME_CONFLICT = 15,    /* the live member at `peer` is using this node's name */
+    GV_READY = 16,            /* the node has joined; a later subscription gets this too */
+    GV_REPORTED_FAILED = 17   /* `peer` had reported this node as failed, and may have its work */
 } gv_event_kind;
 
 typedef struct gv_event {

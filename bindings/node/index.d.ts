@@ -554,6 +554,10 @@ declare namespace Gossip {
     service_offered: [Event & { patterns: string[] }]
     service_changed: [Event & { patterns: string[] }]
     service_withdrawn: [Event & { patterns: string[] }]
+    /** The node has joined its cluster, or has started one. */
+    ready: [Event]
+    /** This peer had reported the node as failed, and may have taken over its work. */
+    reported_failed: [Event & { peer: string; name: string }]
     isolated: [Event]
     reconnected: [Event]
     paused: [Event & { duration_ms: number }]

@@ -50,7 +50,7 @@ const AGENT_EVENTS = [
   ...['new_peer', 'peer_alive', 'peer_failed', 'peer_left', 'peer_forgotten'],
   ...['update', 'delete', 'expire', 'service_offered', 'service_changed', 'service_withdrawn'],
   ...['isolated', 'reconnected', 'paused', 'address_conflict', 'name_conflict', 'wrong_cluster'],
-  ...['missed', 'stopped'],
+  ...['ready', 'reported_failed', 'missed', 'stopped'],
 ]
 
 /** The directories that hold the control sockets of spawned agents. */

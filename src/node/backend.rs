@@ -114,10 +114,10 @@ impl Backend {
         }
     }
 
-    pub(super) fn subscribe(&self, filter: EventFilter, capacity: usize) -> Subscription {
+    pub(super) fn subscribe(&self, filter: EventFilter) -> Subscription {
         match self {
             Backend::Threads(shared) => {
-                Subscribers::subscribe(&shared.subscribers, filter, capacity)
+                shared.read(|core, _| Subscribers::subscribe_to(&shared.subscribers, core, filter))
             }
             #[cfg(feature = "sim")]
             Backend::Simulated(node) => {

@@ -294,6 +294,9 @@ impl Builder {
     /// several, and the seeds' hostnames must be resolved to decide which one to advertise. After
     /// one second, the node starts anyway and decides later; see [`Config::advertise`].
     ///
+    /// The node's threads inherit the calling thread's signal mask. If you handle signals with
+    /// `sigwait` or `signalfd`, block them before you start the node.
+    ///
     /// # Errors
     /// - [`Error::Config`] if a setting is invalid.
     /// - [`Error::Bind`] if the socket can't be bound, usually because the address is in use.

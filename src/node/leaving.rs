@@ -43,7 +43,7 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// The node stops even if this returns an error.
+    /// The node stops, and frees its port, even if this returns an error.
     ///
     /// - [`Error::NotReplicated`] if no other member has confirmed a shared key that this node
     ///   wrote.

@@ -114,7 +114,6 @@ impl WeakNode {
 struct Inner {
     backend: Arc<Backend>,
     bound: SocketAddr,
-    events: usize,
     threads: Mutex<Vec<JoinHandle<()>>>,
     thread_ids: OnceLock<Vec<ThreadId>>,
     #[cfg(feature = "encryption")]
@@ -179,7 +178,6 @@ impl Node {
         backend.act(keyring::publish);
         let inner = Inner {
             bound,
-            events: backend.read(|core, _| core.config().limits.events),
             threads: Mutex::default(),
             thread_ids: OnceLock::new(),
             #[cfg(feature = "encryption")]
@@ -199,8 +197,8 @@ impl Node {
 
     /// Returns this node's advertised address, which identifies it in the cluster.
     ///
-    /// If the node binds to all addresses and has seeds, this can change until the node has
-    /// [joined](Node::wait_joined); see [`Config::advertise`].
+    /// If the node binds to all addresses and has seeds, this can change until the node has met a
+    /// peer; see [`Config::advertise`].
     pub fn addr(&self) -> PeerAddr {
         self.with_core(|core, _| core.me())
     }
@@ -296,7 +294,7 @@ impl Node {
 
     /// Stops the node without leaving the cluster. Its peers report it as failed.
     ///
-    /// You can still read its last known state. The socket closes when the last handle is dropped.
+    /// You can still read its last known state. Its port is free when this returns.
     ///
     /// A node with a [data directory](Config::data_dir) saves any remaining changes and unlocks the
     /// directory before this returns, however long the disk takes.
@@ -342,8 +340,13 @@ impl Inner {
         if self.is_on_own_thread() {
             return;
         }
-        for thread in self.threads.lock().drain(..) {
+        // The lock makes a concurrent call wait as well.
+        let mut threads = self.threads.lock();
+        for thread in threads.drain(..) {
             let _ = thread.join();
+        }
+        if let Some(shared) = self.backend.threads() {
+            shared.close_port();
         }
     }
 }

@@ -25,6 +25,7 @@ impl Node {
     /// let events = node.subscribe(EventFilter::all());
     /// node.set("a", &1)?;
     /// # let _watchdog = grapevine_watchdog::start();
+    /// assert_eq!(events.recv(), Some(Event::Ready));
     /// assert!(matches!(events.recv(), Some(Event::Update { key, .. }) if &*key == "a"));
     /// # Ok::<(), grapevine::Error>(())
     /// ```
@@ -32,19 +33,23 @@ impl Node {
         if filter.wants_current_state() {
             self.subscribe_with_state(filter)
         } else {
-            self.inner.backend.subscribe(filter, self.inner.events)
+            self.inner.backend.subscribe(filter)
         }
     }
 
     fn subscribe_with_state(&self, filter: EventFilter) -> Subscription {
         let backend = &self.inner.backend;
         // Subscribe first. A change in between is then reported twice instead of being lost.
-        let mut events =
-            backend.subscribe(filter.clone().and(EventKind::PeerAlive), self.inner.events);
+        let mut events = backend.subscribe(filter.clone().and(EventKind::PeerAlive));
         let first = whole_state(backend, &filter);
         let backend = Arc::downgrade(backend);
         let read = move |event: &Event| match (event, backend.upgrade()) {
-            (Event::Missed { .. }, Some(backend)) => (true, whole_state(&backend, &filter)),
+            (Event::Missed { .. }, Some(backend)) => {
+                let is_ready = backend.read(|core, _| core.has_joined(None));
+                let mut state = whole_state(&backend, &filter);
+                state.extend(Some(Event::Ready).filter(|it| is_ready && filter.selects(it)));
+                (true, state)
+            }
             (Event::PeerAlive { peer, .. }, Some(backend)) => {
                 (filter.selects(event), state_of(&backend, *peer, &filter))
             }

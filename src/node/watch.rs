@@ -101,7 +101,7 @@ impl Node {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn watch(&self, prefix: &str) -> Watch {
-        let events = self.subscribe(EventFilter::all().key_prefix(prefix));
+        let events = self.subscribe(EventFilter::for_watch(prefix));
         let node = Arc::downgrade(&self.inner.backend);
         Watch::new(events, LiveView { node, prefix: prefix.to_owned(), table: Table::default() })
     }

@@ -46,15 +46,15 @@ struct KeyCounter {
 }
 
 impl Admission {
-    /// Checks a datagram of `size` bytes. `is_welcome` tells whether it is a contact that this node
-    /// answers although it isn't meant for this generation.
+    /// Checks a datagram of `size` bytes. If it is a contact that this node answers although it
+    /// isn't meant for this generation, `welcome` returns the [`Retry::seed`] for the answer.
     pub(super) fn admit(
         &mut self,
         cx: &mut Context,
         from: SocketAddr,
         opened: &Opened<'_>,
         size: usize,
-        is_welcome: impl FnOnce(&Context) -> bool,
+        welcome: impl FnOnce(&Context) -> Option<u32>,
     ) -> Result<Admitted, Refusal> {
         let Opened { header, message, key } = opened;
         if key.is_some() {
@@ -95,14 +95,14 @@ impl Admission {
         if header.receiver != generation_hash(cx.me(), cx.generation()) {
             // The datagram may be a replay, so nothing in it is used. But the sender may have
             // missed a restart, and a retry shows it the current generation.
-            if is_welcome(cx) {
-                show_generation(cx, &path, message);
+            if let Some(seed) = welcome(cx) {
+                show_generation(cx, &path, message, seed);
                 return Ok(Admitted::FirstContact);
             }
             // A stranger that is looking for an earlier node at this address may belong to another
             // cluster. As long as it doesn't learn the current generation, it can't merge the two.
             if !is_stranger {
-                show_generation(cx, &path, message);
+                show_generation(cx, &path, message, Retry::NO_SEED);
             }
             return Err(Refusal::WrongReceiver);
         }
@@ -138,7 +138,7 @@ impl Admission {
             cx.out.events.push(Event::WrongCluster { addr: path.to, cluster: cluster.to_owned() });
         }
         if is_due || message.request_id().is_some() {
-            send_retry(cx, path, message);
+            send_retry(cx, path, message, Retry::NO_SEED);
         }
     }
 }
@@ -168,16 +168,16 @@ impl Admission {
 
 /// Tells a sender this node's current generation, if it is waiting for an answer or is watching
 /// this node.
-fn show_generation(cx: &mut Context, path: &Path, message: &Message<'_>) {
+fn show_generation(cx: &mut Context, path: &Path, message: &Message<'_>, seed: u32) {
     let is_watching = matches!(message, Message::Heartbeat(_) | Message::Probe(_));
     if is_watching || message.request_id().is_some() {
-        send_retry(cx, path, message);
+        send_retry(cx, path, message, seed);
     }
 }
 
-fn send_retry(cx: &mut Context, path: &Path, refused: &Message<'_>) {
+fn send_retry(cx: &mut Context, path: &Path, refused: &Message<'_>, seed: u32) {
     let id = refused.request_id().unwrap_or(NO_REQUEST);
-    cx.send(path, &Message::Retry(Retry { id }));
+    cx.send(path, &Message::Retry(Retry { id, seed }));
 }
 
 /// Updates a peer's contact data, and fills in the token for the path back to it.
@@ -204,7 +204,7 @@ fn check_address(cx: &mut Context, sender: &Sender, message: &Message<'_>) -> Re
         && matches!(message, Message::Rumor(_) | Message::Records(_) | Message::Handover(_));
     let needs_validation = request_id.is_some() || is_news_from_stranger;
     if needs_validation && !sender.path.is_validated {
-        send_retry(cx, &sender.path, message);
+        send_retry(cx, &sender.path, message, Retry::NO_SEED);
         return Err(Refusal::UnvalidatedAddress);
     }
     if let Some(id) = request_id

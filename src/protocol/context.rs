@@ -15,12 +15,12 @@ use crate::protocol::clock::Limiter;
 use crate::protocol::departures::Departures;
 use crate::protocol::headway::Headway;
 use crate::protocol::incidents::Incidents;
-use crate::protocol::join::Readiness;
 use crate::protocol::output::Output;
 use crate::protocol::path::{
     Delays, Estimate, Estimates, Path, ReplyBudget, RoundTrip, Sender, Tokens, Uplink,
     is_much_longer,
 };
+use crate::protocol::readiness::Readiness;
 use crate::protocol::state::{KeyCache, Members, Progress, Record, Table};
 use crate::protocol::wire::{
     FIELD_BYTES, Header, Message, NO_KEY, Ping, Probe, RecordsMessage, SAFE_DATAGRAM, Seal,
@@ -46,6 +46,8 @@ pub(crate) enum Notice {
     LostTouch,
     /// This node is ready, although it hasn't heard from any peer that was.
     StartedCluster,
+    /// The application has been told that this generation of a peer has failed.
+    ReportedFailed { peer: PeerAddr, generation: u64 },
     /// A peer has become alive, or is no longer alive.
     StateChanged(PeerAddr),
     /// A known peer has a new generation.
@@ -377,7 +379,7 @@ impl Context {
     /// Asks a peer to return a ping.
     pub(crate) fn send_ping(&mut self, peer: PeerAddr, id: u32) {
         let path = self.path_to(peer).bare();
-        self.send(&path, &Message::Ping(Ping { id, is_answer: false, wants_relay: false }));
+        self.send(&path, &Message::Ping(Ping { id, ..Ping::default() }));
     }
 
     /// The bytes available for the lists in a message, if the datagram has to fit any path.

@@ -85,6 +85,7 @@ fn announce(cx: &mut Context, peer: PeerAddr, phi: Option<f64>) {
     }
     if listed == Listed::Failed {
         count_failure(cx, peer, &name);
+        cx.notify(Notice::ReportedFailed { peer, generation });
     }
     let event = match listed {
         Listed::Joining | Listed::Restarting => Event::NewPeer { peer, generation },

@@ -15,6 +15,7 @@ mod path;
 mod incidents;
 pub(crate) mod departures;
 mod headway;
+mod readiness;
 mod context;
 mod ring;
 // Components.
@@ -32,6 +33,7 @@ mod shared;
 mod ping;
 pub(crate) mod saving;
 pub(crate) mod witness;
+mod verdicts;
 pub(crate) mod layer;
 // The state machine that ties them together.
 mod core;

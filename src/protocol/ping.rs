@@ -51,7 +51,7 @@ impl Pings {
     /// Answers a peer's ping, or records its answer to one of this node's pings.
     pub(super) fn handle(&mut self, cx: &mut Context, sender: &Sender, ping: Ping) {
         if !ping.is_answer {
-            let answer = Ping { id: ping.id, is_answer: true, wants_relay: false };
+            let answer = Ping { id: ping.id, is_answer: true, ..Ping::default() };
             cx.send(&sender.path.bare(), &Message::Ping(answer));
             return;
         }

@@ -1,7 +1,7 @@
 //! Chooses the address that a node advertises if it binds to all addresses.
 //!
 //! The network and DNS often come up after the process does, so a node with seeds chooses again
-//! until it has joined or met a peer.
+//! until it has met a peer.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -91,11 +91,12 @@ impl Shared {
             // Held until the core is locked, so that choices take effect in order, but released
             // before the logger runs.
             drop(chooser);
-            if !core.can_change_address() {
+            // A node that is ready keeps its address until there is a better one.
+            if !core.can_change_address() || (revision.is_provisional && core.has_joined(None)) {
                 return;
             }
             out.log.push(revision.message);
-            self.transport.set_source(revision.addr.ip());
+            self.port.with(|it| it.set_source(revision.addr.ip()));
             if revision.is_new {
                 core.change_address(now, revision.addr.into(), out);
                 core.set_provisional(revision.is_provisional);

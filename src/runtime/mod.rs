@@ -6,6 +6,7 @@ pub(crate) mod data_dir;
 #[cfg(unix)]
 pub(crate) mod ownership;
 pub(crate) mod pollable;
+mod port;
 mod resolver;
 mod send_errors;
 mod shared;
@@ -94,7 +95,7 @@ fn receive(shared: &Arc<Shared>) {
     let mut errors = ReceiveErrors::new();
     while !shared.is_stopped() {
         let asked = shared.drain.asked();
-        let received = shared.transport.receive(&mut buffer);
+        let Some(received) = shared.port.with(|it| it.receive(&mut buffer)) else { return };
         if received.is_ok() {
             errors.reset();
         }
@@ -107,7 +108,7 @@ fn receive(shared: &Arc<Shared>) {
             }
             // The detector asked to drain the socket during this call, so datagrams may still be
             // queued. Interrupt again, and answer once a later call returns `None`.
-            Ok(None) if shared.drain.asked() != asked => shared.transport.interrupt(),
+            Ok(None) if shared.drain.asked() != asked => shared.interrupt_receiver(),
             Ok(None) => shared.drain.answer(asked),
             Err(error) => {
                 shared.receive_errors.fetch_add(1, Ordering::Relaxed);
@@ -226,6 +227,6 @@ fn sleep_until_due(shared: &Shared, alarm: &Alarm, next: impl Fn(&Core) -> Insta
 /// heartbeat of a peer that would otherwise be reported as failed.
 fn drain(shared: &Arc<Shared>) {
     let request = shared.drain.ask();
-    shared.transport.interrupt();
+    shared.interrupt_receiver();
     shared.drain.wait(request, Duration::from_secs(1));
 }

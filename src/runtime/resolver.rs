@@ -75,9 +75,9 @@ impl Shared {
         // If no address matches the socket's family, keep them all so that the send errors explain
         // the problem.
         if let Ok(addrs) = &mut result
-            && addrs.iter().any(|addr| self.transport.can_reach(*addr))
+            && addrs.iter().any(|addr| self.can_reach(*addr))
         {
-            addrs.retain(|addr| self.transport.can_reach(*addr));
+            addrs.retain(|addr| self.can_reach(*addr));
         }
         if let Ok(addrs) = &result {
             self.review_address_for(name, addrs);

@@ -10,6 +10,7 @@ use crate::event::Event;
 use crate::instant::Instant;
 use crate::protocol::{Core, Output};
 use crate::runtime::advertise::Chooser;
+use crate::runtime::port::Port;
 use crate::runtime::send_errors::{self, SendErrors};
 use crate::runtime::subscription::Subscribers;
 use crate::runtime::transport::Transport;
@@ -26,7 +27,7 @@ pub(crate) struct Shared {
     changed: Condvar,
     /// The number of calls in `wait_until`. Without any, changes aren't counted.
     pub(super) waiters: AtomicU64,
-    pub(super) transport: Arc<dyn Transport>,
+    pub(super) port: Port,
     /// The seed hostnames that are currently being resolved.
     pub(super) resolving: Mutex<Vec<String>>,
     /// `None` if the node's address can never change. Locked before `core`.
@@ -153,7 +154,7 @@ impl Shared {
             changes: Mutex::new(0),
             changed: Condvar::new(),
             waiters: AtomicU64::new(0),
-            transport,
+            port: Port::new(transport),
             start: OnceLock::new(),
             process: std::process::id(),
             stop: AtomicBool::new(false),
@@ -184,9 +185,22 @@ impl Shared {
         }
     }
 
+    pub(super) fn can_reach(&self, addr: SocketAddr) -> bool {
+        self.port.with(|it| it.can_reach(addr)).unwrap_or(false)
+    }
+
+    pub(super) fn interrupt_receiver(&self) {
+        self.port.with(|it| it.interrupt());
+    }
+
+    /// Closes the socket. Call this once the threads have ended.
+    pub(crate) fn close_port(&self) {
+        self.port.close();
+    }
+
     /// Whether the kernel has dropped incoming datagrams since the last call.
     pub(super) fn has_lost_datagrams(&self) -> bool {
-        let dropped = self.transport.dropped().unwrap_or(0);
+        let dropped = self.port.with(|it| it.dropped()).flatten().unwrap_or(0);
         self.dropped.swap(dropped, Ordering::Relaxed) != dropped
     }
 
@@ -267,7 +281,7 @@ impl Shared {
             );
         }
         for (to, datagram) in out.datagrams() {
-            if let Err(error) = self.transport.send(to, datagram) {
+            if let Some(Err(error)) = self.port.with(|it| it.send(to, datagram)) {
                 self.send_failed(to, &error);
             }
         }
@@ -275,7 +289,7 @@ impl Shared {
 
     fn send_failed(&self, to: SocketAddr, error: &io::Error) {
         self.send_errors.fetch_add(1, Ordering::Relaxed);
-        let problem = send_errors::explain(error, self.transport.can_reach(to));
+        let problem = send_errors::explain(error, self.can_reach(to));
         let is_lasting = self.send_error_series.lock().is_lasting(self.now());
         if is_lasting {
             log::warn!("cannot send datagrams, most recently to {to}: {problem}; will keep trying");
@@ -288,7 +302,7 @@ impl Shared {
         let mut stats = self.core.lock().stats();
         stats.send_errors = self.send_errors.load(Ordering::Relaxed);
         stats.receive_errors = self.receive_errors.load(Ordering::Relaxed);
-        stats.dropped_by_kernel = self.transport.dropped();
+        stats.dropped_by_kernel = self.port.with(|it| it.dropped()).flatten();
         stats.events_missed = self.subscribers.lock().missed();
         stats
     }
@@ -380,7 +394,7 @@ impl Shared {
         self.save.ring();
         self.receive_again.ring();
         self.drain.answer(u64::MAX);
-        self.transport.interrupt();
+        self.interrupt_receiver();
         *self.changes.lock() += 1;
         self.changed.notify_all();
     }

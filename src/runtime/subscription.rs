@@ -8,9 +8,13 @@ use std::time::Duration;
 use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 
 use crate::event::{Event, EventFilter};
+use crate::protocol::Core;
 use crate::runtime::pollable::{Pollable, Readiness};
 use crate::runtime::wakeup::{Waker, Wakeup};
 use crate::sync::{AtomicU64, Mutex, Ordering, Receiver, Sender, unbounded};
+
+/// The default limit for the [bytes](Published::bytes) in one queue.
+const QUEUE_BYTES: usize = 16 << 20;
 
 /// An event type that a [`Subscription`] can deliver, from a node, a topic or a service.
 pub trait Published: Clone {
@@ -31,9 +35,14 @@ pub trait Published: Clone {
         1
     }
 
-    /// The size of the event, for queues that limit their bytes.
+    /// The size of the event's contents, if that varies.
     fn bytes(&self) -> usize {
         0
+    }
+
+    /// The copy that goes into the queue of a subscription with this filter.
+    fn copy_for(&self, _filter: &Self::Filter) -> Self {
+        self.clone()
     }
 }
 
@@ -52,13 +61,53 @@ impl Published for Event {
     fn missed(count: u64) -> Self {
         Event::Missed { count }
     }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Event::Update { key, value, .. } | Event::Expire { key, value, .. } => {
+                key.len() + value.as_msgpack().len()
+            }
+            _ => self.key().map_or(0, str::len),
+        }
+    }
+
+    fn copy_for(&self, filter: &EventFilter) -> Event {
+        match self.clone() {
+            // A watch only reads the member and the key, and must not keep old values in memory.
+            Event::Update { peer, name, generation, key, version, .. }
+            | Event::Expire { peer, name, generation, key, version, .. }
+                if filter.is_for_watch() =>
+            {
+                Event::Delete { peer, name, generation, key, version }
+            }
+            event => event,
+        }
+    }
+}
+
+impl Subscribers {
+    /// Subscribes to a node's events. The core must be locked, so that the subscription gets
+    /// [`Event::Ready`] exactly once.
+    pub(crate) fn subscribe_to(
+        this: &Arc<Mutex<Self>>,
+        core: &Core,
+        filter: EventFilter,
+    ) -> Subscription {
+        let starts_ready = core.has_joined(None) && filter.selects(&Event::Ready);
+        let events = Subscribers::subscribe(this, filter, core.config().limits.events);
+        let is_new = |it: &&mut Subscriber<Event>| Arc::ptr_eq(&it.missed, &events.missed);
+        if starts_ready && let Some(subscriber) = this.lock().list.iter_mut().find(is_new) {
+            subscriber.push(Event::Ready);
+        }
+        events
+    }
 }
 
 /// All subscriptions to one source of events.
 #[derive(Debug)]
 pub struct Subscribers<E: Published = Event> {
     list: Vec<Subscriber<E>>,
-    max_bytes: Option<usize>,
+    max_bytes: usize,
     missed: u64,
     closed: bool,
 }
@@ -67,7 +116,7 @@ pub struct Subscribers<E: Published = Event> {
 struct Subscriber<E: Published> {
     filter: E::Filter,
     capacity: usize,
-    max_bytes: Option<usize>,
+    max_bytes: usize,
     sender: Sender<E>,
     /// Removes the oldest event when the queue is full.
     receiver: Receiver<E>,
@@ -77,7 +126,7 @@ struct Subscriber<E: Published> {
     sizes: Sizes,
 }
 
-/// The sizes of the events in a queue, oldest first. Empty if their bytes aren't limited.
+/// The sizes of the events in a queue, oldest first.
 #[derive(Debug, Default)]
 struct Sizes {
     each: VecDeque<usize>,
@@ -87,34 +136,32 @@ struct Sizes {
 impl<E: Published> Subscriber<E> {
     fn has_room_for(&mut self, event: &E) -> bool {
         let queued = self.sender.len();
-        let Some(max_bytes) = self.max_bytes else { return queued < self.capacity };
         // Events only ever leave at the front, so the length tells which ones are gone.
         while self.sizes.each.len() > queued {
             self.sizes.total -= self.sizes.each.pop_front().unwrap_or(0);
         }
-        queued == 0 || (queued < self.capacity && self.sizes.total + event.bytes() <= max_bytes)
+        queued == 0
+            || (queued < self.capacity && self.sizes.total + event.bytes() <= self.max_bytes)
     }
 
-    fn push(&mut self, event: &E) {
-        if self.max_bytes.is_some() {
-            self.sizes.each.push_back(event.bytes());
-            self.sizes.total += event.bytes();
-        }
-        let _ = self.sender.try_send(event.clone());
+    fn push(&mut self, event: E) {
+        self.sizes.each.push_back(event.bytes());
+        self.sizes.total += event.bytes();
+        let _ = self.sender.try_send(event);
         self.waker.wake();
     }
 }
 
 impl<E: Published> Default for Subscribers<E> {
     fn default() -> Self {
-        Subscribers { list: Vec::new(), max_bytes: None, missed: 0, closed: false }
+        Subscribers { list: Vec::new(), max_bytes: QUEUE_BYTES, missed: 0, closed: false }
     }
 }
 
 impl<E: Published> Subscribers<E> {
     /// Limits the [bytes](Published::bytes) in each queue. A single larger event is still accepted.
     pub(crate) fn with_max_bytes(max_bytes: usize) -> Self {
-        Subscribers { max_bytes: Some(max_bytes), ..Subscribers::default() }
+        Subscribers { max_bytes, ..Subscribers::default() }
     }
 
     /// Adds a subscription that buffers up to `capacity` events.
@@ -161,9 +208,10 @@ impl<E: Published> Subscribers<E> {
             if !event.passes(&subscriber.filter) {
                 continue;
             }
+            let event = event.copy_for(&subscriber.filter);
             // The last event may exceed the capacity. If it replaced another event, a reader could
             // receive `Missed` after it.
-            while !event.is_last() && !subscriber.has_room_for(event) {
+            while !event.is_last() && !subscriber.has_room_for(&event) {
                 if let Ok(oldest) = subscriber.receiver.try_recv() {
                     subscriber.missed.fetch_add(oldest.count(), Ordering::Relaxed);
                     self.missed = self.missed.saturating_add(oldest.count());
@@ -196,7 +244,9 @@ impl<E: Published> Subscribers<E> {
 /// A stream of events, returned by [`Node::subscribe`](crate::node::Node::subscribe). Drop it to
 /// unsubscribe.
 ///
-/// A subscription to a node buffers up to [`Limits::events`](crate::config::Limits::events) events.
+/// A subscription to a node buffers up to [`Limits::events`](crate::config::Limits::events) events,
+/// with up to 16 MiB of keys and values.
+///
 /// A slow reader never blocks the node: when the buffer is full, the oldest events are dropped, and
 /// [`Event::Missed`] tells you how many.
 pub struct Subscription<E: Published = Event> {

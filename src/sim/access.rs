@@ -123,8 +123,8 @@ impl Engine {
 
     /// Subscribes to a node's events, or returns `None` if it isn't running.
     pub fn subscribe(&mut self, at: PeerAddr, filter: EventFilter) -> Option<Subscription> {
-        let host = self.hosts.get(&at).filter(|host| host.core.is_some())?;
-        Some(Subscribers::subscribe(&host.subscribers, filter, host.config.limits.events))
+        let host = self.hosts.get(&at)?;
+        Some(Subscribers::subscribe_to(&host.subscribers, host.core.as_ref()?, filter))
     }
 
     /// Returns the members and their maps, as a node sees them now. `None` if the node is not

@@ -41,6 +41,8 @@ pub(super) struct Inbox {
     /// When a message was last skipped because of its age, if that has happened since then.
     relied_on_clock: Option<Instant>,
     streams: BTreeMap<(PeerAddr, u32), Position>,
+    /// The address under which this node's own streams are filed.
+    me: Option<PeerAddr>,
     /// The number of streams at which to drop those that have ended.
     prune_at: usize,
     /// Undelivered messages for each sender, ordered by generation and version.
@@ -99,6 +101,7 @@ impl Inbox {
     }
 
     pub(super) fn update(&mut self, maps: &mut Maps<'_>, news: &News) {
+        self.follow_own_address(maps.members().me());
         let mut senders = Vec::new();
         for (sender, key) in news.changes.iter().filter(|(_, key)| key.starts_with(MESSAGE_PREFIX))
         {
@@ -128,6 +131,15 @@ impl Inbox {
         self.is_stopped = true;
         for subscribers in self.subscribers.values() {
             subscribers.lock().close();
+        }
+    }
+
+    /// A node can only change its address before it meets a peer, so all streams are its own then.
+    fn follow_own_address(&mut self, me: PeerAddr) {
+        if self.me.replace(me).is_some_and(|old| old != me) {
+            for ((_, stream), position) in std::mem::take(&mut self.streams) {
+                self.streams.insert((me, stream), position);
+            }
         }
     }
 

@@ -165,7 +165,7 @@ class Member:
 
         known = self.find(sender, header.generation) is not None
         is_request = isinstance(message, wire.REQUESTS)
-        retry = wire.Retry(message.id if is_request else 0)
+        retry = wire.Retry(message.id if is_request else 0, seed=0)
         if header.receiver != wire.receiver_id(self.me.address, self.me.generation):
             expects_retry = is_request or isinstance(message, (wire.Heartbeat, wire.Probe))
             if expects_retry and (known or header.receiver in (0, self.seed_id)):

@@ -78,7 +78,7 @@ def datagrams():
         "delta": wire.Deltas(9, 0, wire.COMPLETE, pack(DELTA)),
         "fetch": wire.Fetch(10, 32, 1400, 1, A, STARTED, "large", *LARGE_ID, 5, ranges),
         "piece": wire.Piece(10, 2, wire.MORE, *LARGE_ID, 6, None, 59_000, b"\1\2\3"),
-        "retry": wire.Retry(9),
+        "retry": wire.Retry(9, 0),
         "ping": wire.Ping(5, 1),
         "departures": wire.Departures(pack([A, -5000, 1, 9, 1500])),
         "zone": wire.Records(pack([*RECORD_A, "eu-west-1a"])),

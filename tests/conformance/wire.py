@@ -25,7 +25,7 @@ Fetch = namedtuple(
     "Fetch", "id datagrams size pace owner generation key value_size value_hash after ranges"
 )
 Piece = namedtuple("Piece", "id sequence end value_size value_hash version ttl offset bytes")
-Retry = namedtuple("Retry", "id")
+Retry = namedtuple("Retry", "id seed")
 Ping = namedtuple("Ping", "id flags")
 Pull = namedtuple("Pull", "id datagrams size pace query")
 Handover = namedtuple("Handover", "since changes table_sum")

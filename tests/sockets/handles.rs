@@ -70,6 +70,7 @@ fn events_arrive_in_order_and_match_the_filter() {
     let _others = with_others();
     let node = quick().start().unwrap();
     let all = node.subscribe(EventFilter::all());
+    assert_eq!(all.recv(), Some(Event::Ready));
     let some = node.subscribe(EventFilter::all().kinds([EventKind::Delete]).key_prefix("a/"));
     for n in 0..100 {
         node.set("a/x", &n).unwrap();
@@ -131,6 +132,7 @@ fn slow_subscribers_learn_how_many_events_they_missed() {
     let node = quick().limits(limits).start().unwrap();
     let (slow, dropped) = (node.subscribe(EventFilter::all()), node.subscribe(EventFilter::all()));
     drop(dropped);
+    assert_eq!(slow.recv(), Some(Event::Ready));
     for n in 0..100 {
         node.set("n", &n).unwrap();
     }
@@ -186,4 +188,35 @@ fn first_node_on_a_transport_with_a_fixed_port_waits_for_its_cluster() {
         builder.start().unwrap().health().is_ready()
     });
     assert_eq!(is_ready, [true, false]);
+}
+
+#[test]
+fn address_is_free_after_a_stop_although_handles_remain() {
+    let _others = with_others();
+    // Another test could take a real port in between.
+    let network = grapevine::transport::MemoryNetwork::new();
+    let addr = "10.0.0.1:9000".parse().unwrap();
+    let start = || quick().transport(network.bind(addr).unwrap()).start().unwrap();
+    let stopped = start();
+    stopped.stop();
+    let left = start();
+    left.leave(LONG).unwrap();
+    assert_eq!(start().addr(), stopped.addr());
+}
+
+#[test]
+fn unread_queues_hold_few_old_values() {
+    let _others = with_others();
+    let node = quick().start().unwrap();
+    let write = || {
+        for number in 0..400 {
+            node.set("report", &format!("{number}{}", "x".repeat(60_000))).unwrap();
+        }
+    };
+    let _watch = node.watch("");
+    write();
+    assert_eq!(node.stats().events_missed, 0, "a watch queues only keys");
+    let events = node.subscribe(EventFilter::all().kinds([EventKind::Update]));
+    write();
+    assert!(matches!(events.try_recv(), Ok(Event::Missed { count: 121, .. })));
 }

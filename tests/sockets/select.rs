@@ -79,6 +79,7 @@ fn channel_is_ready_until_the_current_state_is_read() {
         assert_eq!(watch.readable().try_recv(), Ok(()));
     }
     assert!(matches!(events.try_recv(), Ok(Event::Update { .. })));
+    assert_eq!(events.try_recv(), Ok(Event::Ready));
     assert!(matches!(watch.try_recv(), Ok(Change::Added(_))));
     assert_eq!(events.readable().try_recv(), Err(TryRecvError::Empty));
     assert_eq!(watch.readable().try_recv(), Err(TryRecvError::Empty));

@@ -34,6 +34,8 @@ pub enum gv_event_kind {
     GV_MISSED = 13,
     GV_STOPPED = 14,
     GV_NAME_CONFLICT = 15,
+    GV_READY = 16,
+    GV_REPORTED_FAILED = 17,
 }
 
 #[repr(C)]
@@ -128,6 +130,8 @@ fn kind_of(kind: EventKind) -> gv_event_kind {
         EventKind::Missed => GV_MISSED,
         EventKind::Stopped => GV_STOPPED,
         EventKind::NameConflict => GV_NAME_CONFLICT,
+        EventKind::Ready => GV_READY,
+        EventKind::ReportedFailed => GV_REPORTED_FAILED,
         _ => GV_OTHER_EVENT,
     }
 }

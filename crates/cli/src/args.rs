@@ -831,7 +831,8 @@ pub struct AgentArgs {
         value_name = "NAME",
         value_delimiter = ',',
         default_value = "new_peer,peer_alive,peer_failed,peer_left,peer_forgotten,\
-                         address_conflict,name_conflict,wrong_cluster,missed"
+                         reported_failed,isolated,reconnected,address_conflict,name_conflict,\
+                         wrong_cluster,missed"
     )]
     pub on_event_names: Vec<String>,
     /// How many --on-event commands may run concurrently, 1 to 64. Use 1 to handle events in order.

@@ -536,7 +536,7 @@ impl Drop for Inner {
 impl Inner {
     fn close(&self) {
         close(&self.shared, &self.servers, &self.connections);
-        // The node's port is free only when its last handle is gone. In a forked child, nothing
+        // That thread's handle would keep a dropped node running. In a forked child, nothing
         // was closed, and there is no thread to wait for.
         if self.shared.is_closed() {
             let _ = self.directory_ended.recv_timeout(threads::CLOSING_TIME);

@@ -90,8 +90,6 @@ impl Cluster {
         let Member { name, node, .. } = self.members.remove(place);
         let addr = node.local_addr();
         node.stop();
-        // The socket closes when the last handle is dropped.
-        drop(node);
         let seed = self.members[0].node.addr().to_string();
         let builder = configure(Node::builder().bind(addr).seed(seed));
         self.members.insert(place, Member::start(name, builder, &self.directory)?);

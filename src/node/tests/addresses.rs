@@ -1,4 +1,4 @@
-//! Nodes whose address changes before they have joined.
+//! Nodes whose address changes before they have met a peer.
 
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -62,10 +62,13 @@ fn name_and_entries_follow_the_address() {
 }
 
 #[test]
-fn address_is_final_once_the_node_has_joined() {
-    let mut core = core_at("10.0.0.1:9000", &[]);
-    core.change_address(Instant::ZERO, peer("10.0.0.2:9000"), &mut Output::new());
-    assert_eq!(core.me(), peer("10.0.0.1:9000"));
+fn node_that_is_ready_and_alone_can_still_correct_its_address() {
+    let mut core = core_at("192.168.0.1:9000", &["192.168.0.1", "vpn.example.org"]);
+    let now = run_alone(&mut core, 60);
+    core.set_provisional(true);
+    core.change_address(now, peer("10.0.0.2:9000"), &mut Output::new());
+    assert_eq!(core.me(), peer("10.0.0.2:9000"));
+    assert!(core.has_joined(None));
 }
 
 #[test]
@@ -114,4 +117,16 @@ fn former_address_no_longer_makes_the_node_a_seed() {
     core.change_address(Instant::ZERO, peer("10.0.0.2:9000"), &mut Output::new());
     run_alone(&mut core, 60);
     assert!(!core.has_joined(None));
+}
+
+#[test]
+fn own_messages_arrive_once_across_a_change_of_address() {
+    let node = Node::builder().start().unwrap();
+    let topic = crate::Topic::new(&node, "news").unwrap();
+    let messages = topic.subscribe();
+    topic.publish("before").unwrap();
+    change_address(&node, peer("127.0.0.2:9000"));
+    topic.publish("after").unwrap();
+    let deliveries: Vec<_> = messages.try_iter().collect();
+    assert_eq!(deliveries.len(), 2, "{deliveries:?}");
 }

@@ -198,7 +198,7 @@ impl Search {
         self.relays = chosen.to_vec();
         self.next_request = cx.now + cx.config.interval * SEARCH_INTERVALS / 3;
         for &peer in &self.relays {
-            let ping = Ping { id: 0, is_answer: false, wants_relay: true };
+            let ping = Ping { wants_relay: true, ..Ping::default() };
             cx.send(&cx.path_to(peer).bare(), &Message::Ping(ping));
         }
     }

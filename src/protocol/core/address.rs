@@ -10,10 +10,10 @@ use crate::protocol::state::{Members, OwnMap};
 use crate::protocol::{listing, maps};
 
 impl Core {
-    /// Whether [`Core::change_address`] is still possible: this node has neither joined nor left,
-    /// and knows no peers.
+    /// Whether [`Core::change_address`] is still possible: this node hasn't left, and has never
+    /// met a peer.
     pub fn can_change_address(&self) -> bool {
-        !self.has_joined(None) && !self.has_left() && self.members().is_empty()
+        !self.has_left() && self.members().is_empty()
     }
 
     /// Moves this node to a new address, and restarts the wait for its seeds. Does nothing unless
@@ -37,7 +37,8 @@ impl Core {
     /// [`Core::can_change_address`].
     ///
     /// A node with a provisional address keeps resolving its seeds, but it neither processes
-    /// datagrams nor starts a cluster, because either would make the address final.
+    /// datagrams nor starts a cluster, because either would be misleading. A node that is ready
+    /// stays ready.
     pub fn set_provisional(&mut self, is_provisional: bool) {
         if self.can_change_address() {
             self.joiner.set_provisional(&mut self.cx, is_provisional);

@@ -44,7 +44,8 @@ use crate::protocol::serve::Server;
 use crate::protocol::shared::{self, Receipts, Repair};
 use crate::protocol::state::{Members, OwnMap, Progress, Record, Status};
 use crate::protocol::transfer::Transfers;
-use crate::protocol::wire::{Compare, Heartbeat, Message, Opened, Part, Rumor};
+use crate::protocol::verdicts::Verdicts;
+use crate::protocol::wire::{Compare, Heartbeat, Message, Opened, Part, Retry, Rumor};
 use crate::protocol::{listing, maps, witness};
 use crate::stats::Refusal;
 use crate::value::{NAME_KEY, SEED_KEY, Value};
@@ -74,6 +75,7 @@ pub struct Core {
     repair: Repair,
     receipts: Receipts,
     pings: Pings,
+    verdicts: Verdicts,
     layers: Layers,
     /// `None` without a data directory.
     saver: Option<Box<Saver>>,
@@ -124,6 +126,7 @@ impl Core {
             repair: Repair::default(),
             receipts: Receipts::default(),
             pings: Pings::default(),
+            verdicts: Verdicts::default(),
             layers: Layers::default(),
             saver: None,
             opened: Vec::new(),
@@ -203,6 +206,7 @@ impl Core {
         listing::settle_names(cx);
         NameConflicts::handle_interval(cx);
         witness::handle_interval(cx);
+        self.verdicts.handle_interval(cx);
         self.anti_entropy.handle_interval(cx, substitute);
         cx.estimates.handle_interval(cx.now);
         self.broadcast.handle_interval(cx);
@@ -331,8 +335,10 @@ impl Core {
         size: usize,
     ) -> Result<(), Refusal> {
         let cx = &mut self.cx;
-        let is_welcome = |cx: &Context| self.joiner.welcomes(&cx.members, &opened.header);
-        match self.admission.admit(cx, from, opened, size, is_welcome) {
+        let welcome = |cx: &Context| {
+            self.joiner.welcomes(&cx.members, &opened.header).then(|| self.joiner.seed_to_lend())
+        };
+        match self.admission.admit(cx, from, opened, size, welcome) {
             Ok(Admitted::Message(sender)) => self.handle_admitted(&sender, opened),
             Ok(Admitted::FirstContact) => {
                 self.joiner.contacted(cx, opened.header.sender);
@@ -402,6 +408,7 @@ impl Core {
             Message::Report(report) => self.observers.handle_report(cx, sender, report),
             Message::Ping(ping) => {
                 self.pings.handle(cx, sender, *ping);
+                self.verdicts.handle_ping(cx, sender, *ping);
                 self.round_trip_check.handle_ping(cx, sender.peer, *ping);
                 self.broadcast.handle_ping(cx, sender, *ping);
             }
@@ -434,7 +441,7 @@ impl Core {
                 self.repair.handle_piece(cx, sender, piece)?;
             }
             Message::Piece(piece) => self.transfers.handle_piece(cx, sender, piece)?,
-            Message::Retry(retry) => self.route_retry(sender, retry.id)?,
+            Message::Retry(retry) => self.route_retry(sender, *retry)?,
             Message::Pull(pull) => {
                 self.receipts.handle_pull(cx, sender.peer);
                 self.server.handle_pull(cx, sender, pull);
@@ -474,10 +481,12 @@ impl Core {
     }
 
     /// Offers a retry to each component that sends requests, until one recognizes its ID.
-    fn route_retry(&mut self, sender: &Sender, id: u32) -> Result<(), Refusal> {
+    fn route_retry(&mut self, sender: &Sender, retry: Retry) -> Result<(), Refusal> {
+        let Retry { id, seed } = retry;
         let cx = &mut self.cx;
         let was_first_contact = self.joiner.answered(cx, id, &Answer::Member(sender.peer));
         if was_first_contact {
+            self.joiner.borrow_seed(sender.peer, seed);
             self.anti_entropy.introduce(cx, &sender.path);
             return Ok(());
         }
@@ -572,6 +581,7 @@ impl Core {
                     self.observers.state_changed(cx, peer);
                     self.broadcast.state_changed(cx, peer);
                 }
+                Notice::ReportedFailed { peer, generation } => self.verdicts.add(peer, generation),
                 Notice::Restarted(peer) => self.observers.restarted(cx, peer),
                 Notice::Suspected(peer) => self.suspicions.begin(cx, peer),
                 Notice::Returned(peer) => {

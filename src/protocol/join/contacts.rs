@@ -52,6 +52,10 @@ impl Contacts {
         }
     }
 
+    pub(super) fn first_seed(&self) -> Option<u32> {
+        self.seeds.first().copied()
+    }
+
     /// Whether this is the hash of one of this node's seeds. A node without seeds is its own.
     pub(super) fn has_seed(&self, me: PeerAddr, hash: u32) -> bool {
         self.seeds.contains(&hash) || self.seeds.is_empty() && hash == as_seed(me)

@@ -5,9 +5,9 @@
 
 mod contacts;
 mod progress;
-mod readiness;
 mod remembered;
 mod seed;
+mod sponsors;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -17,23 +17,24 @@ use fastrand::Rng;
 use log::Level;
 
 use crate::config::{Config, seed_with_port};
+use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::{MemberState, ParsePeerAddrError, PeerAddr};
 use crate::protocol::anti_entropy::agrees_on_members;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::listing;
+use crate::protocol::readiness::{self, Facts, Heard, Readiness, Role, Waited};
 use crate::protocol::state::{Member, Members};
-use crate::protocol::wire::{Header, Heartbeat};
+use crate::protocol::wire::{Header, Heartbeat, Retry};
 use crate::stats::Refusal;
 
 use contacts::{ANYONE, Contact, Contacts, as_seed, is_own_seed};
 use progress::Join;
-pub(super) use readiness::Readiness;
-use readiness::{Facts, Heard, Role, Waited};
 use remembered::Remembered;
 pub(super) use seed::Answer;
 use seed::Seed;
+use sponsors::Sponsors;
 
 /// A node warns if no seed has answered after this time.
 const SEED_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,6 +97,7 @@ pub(super) struct Joiner {
     /// When there was last a sign of a running cluster, although none of its members got through.
     sign_of_a_cluster: Option<Instant>,
     contacts: Contacts,
+    sponsors: Sponsors,
     /// The live peers that had stopped answering this node at the last interval.
     silent: Vec<PeerAddr>,
     intervals_since_routine: usize,
@@ -122,6 +124,7 @@ impl Joiner {
             strangers: Vec::new(),
             sign_of_a_cluster: None,
             contacts,
+            sponsors: Sponsors::default(),
             silent: Vec::new(),
             intervals_since_routine: 0,
             intervals_between_routines: 1,
@@ -187,8 +190,9 @@ impl Joiner {
         }
         if id.is_none() && self.initial.is_searching() && self.role(cx) == Role::BlankSeed {
             let text = "this seed's data directory has no shared keys, so it waits for a second \
-                        seed or a member that has them (if the cluster is new, or its keys are lost \
-                        for good, start this node once with itself as the only seed)";
+                        seed or a member that has them (start the other seeds without waiting for \
+                        this one; if there are none yet, or the keys are lost for good, start this \
+                        node once with itself as the only seed)";
             parts.push(text.to_owned());
         }
         if id.is_none() && self.initial.seeds.is_empty() && self.initial.is_searching() {
@@ -379,6 +383,19 @@ impl Joiner {
         receiver == ANYONE
             || self.contacts.has_seed(members.me(), receiver)
             || is_from_seed && receiver == as_seed(sender)
+    }
+
+    /// The hash of a seed, with which a node that joins through this one can find the cluster again.
+    pub(super) fn seed_to_lend(&self) -> u32 {
+        self.contacts.first_seed().or(self.sponsors.latest_seed()).unwrap_or(Retry::NO_SEED)
+    }
+
+    /// Keeps the seed in a peer's answer, if the application has asked to join that peer.
+    pub(super) fn borrow_seed(&mut self, peer: PeerAddr, seed: u32) {
+        let asked = self.requests.iter().flat_map(|request| &request.join.seeds);
+        if seed != Retry::NO_SEED && asked.flat_map(Seed::members).any(|it| it == peer) {
+            self.sponsors.add(peer, seed);
+        }
     }
 
     /// Contacts a node that still takes an earlier run at this address to be alive. If it belongs
@@ -645,6 +662,7 @@ impl Joiner {
         }
         if is_searcher {
             self.look_for_peers_without_seeds(cx);
+            self.sponsors.look_for_cluster(cx, &mut self.contacts);
         }
         let needs_stand_ins = are_all_lost || peers == 0;
         if needs_stand_ins
@@ -784,6 +802,7 @@ fn become_ready(cx: &mut Context) {
     listing::settle_names(cx);
     cx.readiness = Readiness::Ready;
     listing::settle_names(cx);
+    cx.out.events.push(Event::Ready);
     cx.out.has_progress = true;
     let text = match cx.members.alive().len() {
         0 => "found no running cluster, so this node is starting a new cluster".to_owned(),

@@ -14,9 +14,9 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::join::contacts::Contacts;
-use crate::protocol::join::readiness::{Fetch, Waited};
 use crate::protocol::join::seed::{Answer, Seed};
 use crate::protocol::membership;
+use crate::protocol::readiness::{Fetch, Waited};
 use crate::protocol::state::{Member, Members, Progress};
 use crate::protocol::wire::Heartbeat;
 
@@ -349,7 +349,8 @@ impl Join {
             let maps = cx.members.pending().count().max(1);
             parts.push(format!("still waiting for keys from {maps} of the members"));
         } else if !cx.members.alive().is_empty() && self.live_seeds(&cx.members).next().is_some() {
-            let advice = "in a new cluster, a seed has to be among its own seeds";
+            let advice = "the seed's own log says why it isn't ready: it may be waiting for a \
+                          second seed, or may not be among its own seeds";
             parts.push(format!("no established member has confirmed the member list ({advice})"));
         } else if self.seeds.iter().any(Seed::has_silent_address) {
             let causes = "no node is running there, UDP is blocked, or the encryption keys differ";

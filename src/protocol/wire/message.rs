@@ -26,6 +26,7 @@ const HEARTBEAT_SLOW_LINK: u64 = 4;
 // Ping flags.
 const PING_ANSWER: u64 = 1;
 const PING_RELAY: u64 = 2;
+const PING_VERDICT: u64 = 4;
 // Rumor flags. Bits 1 to 4 hold `Rumor::ack_tenths`.
 const RUMOR_BEHIND: u64 = 1;
 const RUMOR_BEHIND_RECEIVER: u64 = 32;
@@ -72,7 +73,7 @@ pub struct Probe {
 }
 
 /// Measures a round trip. The receiver returns it immediately.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ping {
     /// Chosen by the sender, and repeated in the answer.
     pub id: u32,
@@ -80,6 +81,8 @@ pub struct Ping {
     pub is_answer: bool,
     /// Whether the sender asks the receiver to relay changes to it, because its neighbors are slow.
     pub wants_relay: bool,
+    /// Set if the sender has reported the receiver as failed: how long ago it last listed it so.
+    pub failed_ago: Option<Duration>,
 }
 
 /// The last heartbeat that an observer has received.
@@ -290,6 +293,8 @@ pub enum End {
 pub struct Retry {
     /// The ID of the request; 0 for any other datagram.
     pub id: u32,
+    /// The hash of one of the sender's seeds if it welcomes a first contact, and otherwise 0.
+    pub seed: u32,
 }
 
 /// A decoded datagram.
@@ -405,10 +410,15 @@ impl<'a> Message<'a> {
                 out.put_uint(offset as u64);
                 out.put_bin(bytes);
             }
-            Message::Retry(Retry { id }) => out.put_uint(id.into()),
-            Message::Ping(Ping { id, is_answer, wants_relay }) => {
-                let flags = flag(PING_ANSWER, is_answer) | flag(PING_RELAY, wants_relay);
+            Message::Retry(Retry { id, seed }) => out.put_uints(&[id.into(), seed.into()]),
+            Message::Ping(Ping { id, is_answer, wants_relay, failed_ago }) => {
+                let flags = flag(PING_ANSWER, is_answer)
+                    | flag(PING_RELAY, wants_relay)
+                    | flag(PING_VERDICT, failed_ago.is_some());
                 out.put_uints(&[id.into(), flags]);
+                if let Some(ago) = failed_ago {
+                    out.put_uint(ago.as_millis() as u64);
+                }
             }
             Message::Pull(Pull { id, limit, query }) => {
                 out.put_uint(id.into());
@@ -463,7 +473,7 @@ impl<'a> Message<'a> {
             8 => DeltaMessage::read(reader).map(Message::Delta),
             9 => Fetch::read(reader).map(Message::Fetch),
             10 => Piece::read(reader).map(Message::Piece),
-            11 => reader.uint().map(|id| Message::Retry(Retry { id })),
+            11 => Retry::read(reader).map(Message::Retry),
             12 => Ping::read(reader).map(Message::Ping),
             13 => Pull::read(reader).map(Message::Pull),
             14 => Handover::read(reader).map(Message::Handover),
@@ -557,11 +567,25 @@ impl Heartbeat {
     }
 }
 
+impl Retry {
+    pub(crate) const NO_SEED: u32 = 0;
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(Retry { id: reader.uint()?, seed: reader.uint()? })
+    }
+}
+
 impl Ping {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let id = reader.uint()?;
         let flags: u64 = reader.uint()?;
-        Ok(Ping { id, is_answer: flags & PING_ANSWER != 0, wants_relay: flags & PING_RELAY != 0 })
+        let millis = if flags & PING_VERDICT != 0 { Some(reader.uint()?) } else { None };
+        Ok(Ping {
+            id,
+            is_answer: flags & PING_ANSWER != 0,
+            wants_relay: flags & PING_RELAY != 0,
+            failed_ago: millis.map(Duration::from_millis),
+        })
     }
 }
 

@@ -54,9 +54,9 @@ fn dropped_datagrams_are_noticed_once() {
         return;
     }
     let shared = shared();
-    let to = shared.transport.local_addr();
+    let to = shared.port.with(|it| it.local_addr()).unwrap();
     assert!(!shared.has_lost_datagrams());
-    (0..10_000).for_each(|_| shared.transport.send(to, &[7; 1_400]).unwrap());
+    (0..10_000).for_each(|_| shared.port.with(|it| it.send(to, &[7; 1_400]).unwrap()).unwrap());
     assert!(shared.has_lost_datagrams());
     assert!(!shared.has_lost_datagrams());
 }

@@ -45,8 +45,8 @@ pub trait Transport: Send + Sync + 'static {
     /// Tells the transport which address the node advertises, so that it can send from there. The
     /// default does nothing.
     ///
-    /// The node calls this at startup, and again if it chooses another address before it has
-    /// joined. It must not block or call back into the node.
+    /// The node calls this at startup, and again if it chooses another address before it has met a
+    /// peer. It must not block or call back into the node.
     fn set_source(&self, _ip: IpAddr) {}
 
     /// Waits for a datagram, writes it to `buffer`, and returns its length and sender. A datagram

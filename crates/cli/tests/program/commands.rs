@@ -258,7 +258,7 @@ fn events_are_printed() {
             lines.extend(line_of(watch));
             lines.last().is_some_and(|line| line.contains(last))
         });
-        lines.retain(|line| !line.contains("warm-up"));
+        lines.retain(|line| !line.contains("warm-up") && !line.contains("ready"));
         lines
     };
     let me = &agent.peer;
@@ -330,7 +330,7 @@ fn special_names_of_serde_json_are_ordinary() {
             assert!(agent.run(&["get", key, "--json"]).done().contains(&object));
             let mut line = None;
             until("it is watched", || {
-                line = line_of(&watch).filter(|line| !line.contains("warm-up"));
+                line = line_of(&watch).filter(|line| !line.contains("warm-up") && !line.contains("ready"));
                 line.is_some()
             });
             assert_eq!(line.unwrap(), format!("update           {}  {key} = {object}", agent.peer));

@@ -88,14 +88,14 @@ fn commands_receive_every_event() {
             format!("{} {}", text("event"), text("peer")).trim_end().to_owned()
         });
         assert_eq!(names.collect::<Vec<_>>(), lines(&folder.path().join("names")));
-        let first = received.first().unwrap();
+        let first = received.iter().find(|event| event["event"] != "ready").unwrap();
         let whom = if with_seed { &other.peer } else { &peer };
         assert_eq!(
             (&first["event"], &first["peer"]),
             (&json!("new_peer"), &json!(whom)),
             "{received:#?}"
         );
-        for name in ["peer_alive", "peer_left", "stopped"] {
+        for name in ["ready", "peer_alive", "peer_left", "stopped"] {
             assert!(
                 received.iter().any(|event| event["event"] == name),
                 "no {name}: {received:#?}"
@@ -187,8 +187,8 @@ fn missed_events_are_reported() {
     // The default includes them.
     let help = run(&["agent", "--help"]).done().split_whitespace().collect::<String>();
     assert!(help.contains(
-        "[default:new_peer,peer_alive,peer_failed,peer_left,peer_forgotten,address_conflict,\
-         name_conflict,wrong_cluster,missed]"
+        "[default:new_peer,peer_alive,peer_failed,peer_left,peer_forgotten,reported_failed,isolated,\
+         reconnected,address_conflict,name_conflict,wrong_cluster,missed]"
     ));
 }
 

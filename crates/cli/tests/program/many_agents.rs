@@ -89,6 +89,7 @@ fn twenty_subscribers_receive_the_same_events() {
     let mut subscribers: Vec<_> = (0..CLIENTS).map(|_| agent.connect()).collect();
     for subscriber in &mut subscribers {
         subscriber.done(json!({"do": "events"}));
+        subscriber.event(json!({"event": "ready"}));
     }
     let mut talk = agent.connect();
     for n in 0..300 {

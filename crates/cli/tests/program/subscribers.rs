@@ -21,7 +21,9 @@ fn keys_until(talk: &mut Conversation, last: &str) -> Vec<String> {
     let mut keys = Vec::new();
     while keys.last().is_none_or(|key| key != last) {
         let event = talk.next_event().expect("an event, not the end");
-        keys.push(event["key"].as_str().unwrap_or_else(|| panic!("{event}")).to_owned());
+        if event["event"] != "ready" {
+            keys.push(event["key"].as_str().unwrap_or_else(|| panic!("{event}")).to_owned());
+        }
     }
     keys
 }

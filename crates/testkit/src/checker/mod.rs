@@ -62,6 +62,10 @@ pub enum Rule {
     // random runs rather than at every step.
     /// A healthy member reports no failure of a healthy member that it can reach.
     NoWrongFailure,
+    /// A running member is told if a peer has reported it as failed, and only then.
+    FailedMembersAreTold,
+    /// A subscription gets `Ready` once, at the moment when the node becomes ready.
+    ReadinessIsAnnounced,
     /// All nodes agree soon after the last fault.
     Agreement,
     /// A table of members by name that is kept from events equals `members`.

@@ -260,7 +260,12 @@ impl Stage {
             Forger { sender, generation: self.net.core(sender).generation(), ..Forger::new() };
         for message in [
             Message::Handover(Handover { since: 1, changes: 4, table_sum: 7 }),
-            Message::Ping(Ping { id: 1, is_answer: false, wants_relay: true }),
+            Message::Ping(Ping {
+                id: 1,
+                is_answer: false,
+                wants_relay: true,
+                failed_ago: Some(crate::secs(1)),
+            }),
             Message::Report(Report { peer: peer(1), counter: 9, age: ms(500) }),
         ] {
             let act = Act::Datagram(forger.addr(), forger.encode(&message));

@@ -281,8 +281,11 @@ impl<'a> Reader<'a> {
                 self.uint(Role::Size)?;
                 self.bytes(Role::Content)
             }
-            11 => self.uint(Role::Id),
-            12 => self.uints(&[Role::Id, Role::Flags]),
+            11 => self.uints(&[Role::Id, Role::Hash]),
+            12 => {
+                self.uints(&[Role::Id, Role::Flags])?;
+                if self.rest.is_empty() { Some(()) } else { self.uint(Role::Ttl) }
+            }
             13 => {
                 self.uints(&[Role::Id, Role::Credit, Role::Size, Role::Flags])?;
                 self.bytes(Role::Content)

@@ -42,8 +42,10 @@ impl Run<'_> {
             tables.incidents.count(event);
         }
         for (time, event) in &events {
+            self.processes[id].own_events.note(*time, event);
             self.check_event(id, *time, event);
         }
+        self.check_ready_event(id);
         self.check_readiness(id);
         self.read_shared_changes(id);
         self.read_messages(id);
@@ -318,7 +320,10 @@ impl Run<'_> {
         self.begin_subscriptions(id);
         let has_joined_someone = self.running().into_iter().any(|other| {
             let other = &self.processes[other];
-            other.ready.is_some() && self.processes[id].lists_as_alive(other)
+            let process = &self.processes[id];
+            other.ready.is_some()
+                && process.lists_as_alive(other)
+                && process.own_events.knew_when_ready(other.peer)
         });
         let now = self.now();
         if !has_joined_someone {

@@ -52,6 +52,7 @@ impl Run<'_> {
         }
         self.check_subscribers();
         self.check_idle_cluster()?;
+        self.check_verdicts();
         self.check_views();
         self.check_sharing_at_rest()?;
         self.check_detection()

@@ -12,6 +12,7 @@ mod finale;
 mod links;
 mod operator;
 mod overload;
+mod own_events;
 mod plan;
 mod realistic;
 mod recovery;

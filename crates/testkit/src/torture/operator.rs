@@ -14,6 +14,7 @@ use crate::recorder::Recorder;
 use crate::torture::coverage::{Item, Operation};
 use crate::torture::deployment::{ALL, FIRST, address, keyring, with_random_settings};
 use crate::torture::disks::data_dir;
+use crate::torture::own_events::OwnEvents;
 use crate::torture::plan::{
     Comeback, Exit, Fault, FaultKind, SITES, SuspendedClock, log_uniform, pick, site_of,
 };
@@ -446,6 +447,7 @@ impl Run<'_> {
         self.engine().drift(peer, drift);
         self.generations.insert((peer, node.generation()), id);
         let shares_from = self.draw_first_use(member).filter(|_| !is_foreign);
+        let own_events = OwnEvents::new(&node);
         self.processes.push(Process {
             member,
             role,
@@ -464,6 +466,7 @@ impl Run<'_> {
             is_paused: false,
             forgotten: BTreeMap::new(),
             last_conflict: None,
+            own_events,
             expected,
             expected_writes: self.common_holdings(),
             held_at_last_tick: Holdings::new(),
@@ -512,7 +515,10 @@ impl Run<'_> {
             self.sim.cut_power(&node);
         }
         self.generations.insert((self.processes[id].peer, node.generation()), id);
-        self.engine().take_events(self.processes[id].peer);
+        let last_events = self.engine().take_events(self.processes[id].peer);
+        for (time, event) in &last_events {
+            self.processes[id].own_events.note(*time, event);
+        }
         self.processes[id].ended = Some(self.now());
         self.processes[id].tables = None;
         self.publish_hostnames();

@@ -12,6 +12,7 @@ use grapevine::{Entry, MemberState, Name, Node, PeerAddr, Subscription};
 use crate::checker::{Checks, Rule};
 use crate::torture::coverage::{Coverage, Item, Operation};
 use crate::torture::deployment::{STEPS_TO_ENCRYPTION, address};
+use crate::torture::own_events::OwnEvents;
 use crate::torture::plan::Fault;
 use crate::torture::shared_keys::{Holdings, SharedUser, Write};
 use crate::torture::sharing::Outages;
@@ -107,6 +108,7 @@ pub(super) struct Process {
     pub(super) forgotten: BTreeMap<usize, Instant>,
     /// The last time that it reported a name conflict.
     pub(super) last_conflict: Option<Instant>,
+    pub(super) own_events: OwnEvents,
     /// What the whole cluster knew when this process started.
     pub(super) expected: Vec<Fact>,
     pub(super) expected_writes: Holdings,

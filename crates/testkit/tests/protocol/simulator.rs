@@ -36,7 +36,7 @@ fn restarted_node_accepts_subscribers() {
     sim.restart(nodes[0]);
     let after = sim.subscribe(nodes[0], EventFilter::all()).unwrap();
     sim.set(nodes[0], "zone", "eu-1");
-    assert_eq!(before.iter().count(), 0);
+    assert_eq!(before.iter().collect::<Vec<_>>(), [grapevine::Event::Ready]);
     assert!(after.try_recv().ok().is_some_and(|event| event.key() == Some("zone")));
 }
 

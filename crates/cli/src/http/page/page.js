@@ -14,6 +14,7 @@ const EVENTS = {
   service_offered: 'offers', service_changed: 'now offers', service_withdrawn: 'no longer offers',
   isolated: 'This node is isolated', paused: 'This node was paused', address_conflict: 'Address conflict',
   reconnected: 'This node is no longer isolated', name_conflict: 'is also the name of the member',
+  ready: 'This node is ready', reported_failed: 'had reported this node as failed',
   wrong_cluster: 'Wrong cluster', missed: 'Missed', stopped: 'The node has stopped',
 };
 const KEYS = ['update', 'delete', 'expire'];

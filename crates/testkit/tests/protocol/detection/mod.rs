@@ -8,3 +8,4 @@ mod ping;
 mod round_trips;
 mod sick_members;
 mod suspicion;
+mod verdicts;

@@ -275,7 +275,7 @@ fn node_joins_when_dns_comes_up() {
 }
 
 #[test]
-fn member_without_seeds_stays_away_from_new_nodes_at_its_peers_addresses() {
+fn member_without_seeds_finds_its_peers_after_they_have_restarted_out_of_reach() {
     for has_names in [true, false] {
         each_seed(|sim| {
             let named = |number: u8| at(number).name(format!("m{number}")).seed("all");
@@ -292,7 +292,7 @@ fn member_without_seeds_stays_away_from_new_nodes_at_its_peers_addresses() {
             sim.heal();
             nodes.push(third);
             sim.run_for(secs(20));
-            assert!(is_whole(&nodes[..2]) && !is_whole(&nodes));
+            assert!(is_whole(&nodes));
         });
     }
 }

@@ -7,6 +7,7 @@ mod joining;
 mod leaving;
 mod names;
 mod owners;
+mod readiness;
 mod recovery;
 mod restarts;
 mod seeds;

@@ -82,6 +82,7 @@ fn clusters_with_different_names_stay_apart_and_report_it_once() {
         .seed(ours.addr())
         .start_with(|node| Ok(node.subscribe(EventFilter::all())))
         .unwrap();
+    assert_eq!(told_us.recv(), Some(Event::Ready));
     if is_keyed() {
         // With keys there is neither a reply nor an event.
         until("they meet ten times", || {

@@ -173,8 +173,8 @@ pub fn vectors() -> BTreeMap<&'static str, Vec<u8>> {
             bytes: &[1, 2, 3],
         }),
     );
-    add("retry", Message::Retry(Retry { id: 9 }));
-    add("ping", Message::Ping(Ping { id: 5, is_answer: true, wants_relay: false }));
+    add("retry", Message::Retry(Retry { id: 9, seed: 0 }));
+    add("ping", Message::Ping(Ping { id: 5, is_answer: true, ..Ping::default() }));
     let mut departures = Vec::new();
     let departure = Departure {
         peer: header().sender,

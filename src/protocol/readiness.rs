@@ -5,7 +5,7 @@
 //!                      └─── starts alone ────────▲
 //! ```
 //!
-//! The rest of `join` only gathers the [`Facts`], and acts on the result of [`next`]. PROTOCOL.md
+//! `join` only gathers the [`Facts`], and acts on the result of [`next`]. PROTOCOL.md
 //! has the same rules as a table, which the test here reads.
 
 /// How far a node is from having the state of its cluster.
@@ -118,7 +118,7 @@ mod tests {
     fn every_combination_follows_the_documented_table() {
         use Readiness::*;
 
-        let page = include_str!("../../../docs/internals/PROTOCOL.md");
+        let page = include_str!("../../docs/internals/PROTOCOL.md");
         let lines =
             page.lines().skip_while(|line| !line.starts_with("| State | Address |")).skip(2);
         let rows: Vec<Vec<String>> = lines.take_while(|line| !line.is_empty()).map(cells).collect();

@@ -1,0 +1,62 @@
+//! The `Ready` event, and members that were joined by hand.
+
+use grapevine::sim::Sim;
+use grapevine::{Event, EventFilter, Node};
+use grapevine_testkit::nodes::{addr, at, cluster, each_seed, live_peers, start_all};
+use grapevine_testkit::secs;
+
+#[test]
+fn every_subscription_gets_ready_exactly_once() {
+    each_seed(|sim| {
+        let builders = [at(0).seed(addr(0)), at(1).seed(addr(0)), Node::builder()];
+        let nodes = builders.map(|builder| sim.start(builder).unwrap());
+        let mut subscriptions = Vec::new();
+        for _ in ["before", "after"] {
+            for filter in [EventFilter::all(), EventFilter::all().with_current_state()] {
+                subscriptions.extend(nodes.iter().map(|node| node.subscribe(filter.clone())));
+            }
+            sim.run_for(secs(10));
+        }
+        for events in subscriptions {
+            assert_eq!(events.try_iter().filter(|event| *event == Event::Ready).count(), 1);
+        }
+    });
+}
+
+#[test]
+fn member_that_was_joined_by_hand_finds_its_cluster_after_a_restart() {
+    let leave = |node: &Node| node.leave(secs(5)).unwrap();
+    // Only the first sponsor is a seed.
+    for sponsor in [0, 1] {
+        for end in [Node::stop, leave] {
+            each_seed(|sim| {
+                let guest = outlive_cluster(sim, sponsor, end);
+                let _restarted = [0, 1].map(|it| sim.start(at(it).seed(addr(0))).unwrap());
+                assert!(sim.run_until(secs(10), || live_peers(&guest).len() == 2));
+            });
+        }
+    }
+}
+
+#[test]
+fn member_that_was_joined_by_hand_ignores_another_cluster_at_the_same_addresses() {
+    each_seed(|sim| {
+        let guest = outlive_cluster(sim, 1, Node::stop);
+        // Its seed is the very address that the member has joined through.
+        let _other = start_all(sim, 2, |it| at(it).seed(addr(1)));
+        sim.run_for(secs(120));
+        assert_eq!(live_peers(&guest), []);
+    });
+}
+
+fn outlive_cluster(sim: &Sim, sponsor: u8, end: fn(&Node)) -> Node {
+    let nodes = cluster(sim, 2);
+    let guest = sim.start(Node::builder()).unwrap();
+    guest.join([addr(sponsor)], secs(5)).unwrap();
+    sim.run_for(secs(10));
+    for node in &nodes {
+        end(node);
+    }
+    sim.run_for(secs(20));
+    guest
+}

@@ -1,0 +1,108 @@
+//! Tells a member that this node has reported it as failed, so that its application can give up or
+//! reclaim the work that others may have taken over.
+//!
+//! A refutation can't serve that purpose. Most suspicions are refuted before any application sees
+//! them, and an isolated node reports failures without spreading a record to refute. So the
+//! reporter says so itself, in a ping: once after the failure, in case only the way back is broken,
+//! and again when the member has returned, until it answers.
+
+use std::time::Duration;
+
+use log::Level;
+
+use crate::event::Event;
+use crate::instant::Instant;
+use crate::member::{MemberState, PeerAddr};
+use crate::protocol::context::Context;
+use crate::protocol::path::Sender;
+use crate::protocol::state::Members;
+use crate::protocol::wire::{Message, Ping};
+
+/// After a partition, every member has many others to tell, and each only needs to hear it once.
+const PINGS_PER_INTERVAL: usize = 8;
+
+#[derive(Debug, Default)]
+pub(super) struct Verdicts {
+    /// At most one for each peer.
+    untold: Vec<Verdict>,
+    /// When this node last emitted [`Event::ReportedFailed`].
+    last_event: Option<Instant>,
+    /// A peer that has listed this node as failed since then.
+    reporter: Option<PeerAddr>,
+}
+
+/// A failure that this node has reported to its application.
+#[derive(Debug)]
+struct Verdict {
+    peer: PeerAddr,
+    generation: u64,
+    was_sent: bool,
+    /// The ID of the pings since the peer's return.
+    ping: Option<u32>,
+}
+
+impl Verdict {
+    /// Returns for how long the peer has been back, if it is.
+    fn time_since_return(&self, now: Instant, members: &Members) -> Option<Duration> {
+        let is_back = members.is_alive(self.peer) && !members.is_doubted(self.peer);
+        members.get(self.peer).filter(|_| is_back).map(|member| now - member.since())
+    }
+}
+
+impl Verdicts {
+    /// Notes that this node has emitted [`Event::PeerFailed`].
+    pub(super) fn add(&mut self, peer: PeerAddr, generation: u64) {
+        self.untold.retain(|verdict| verdict.peer != peer);
+        self.untold.push(Verdict { peer, generation, was_sent: false, ping: None });
+    }
+
+    pub(super) fn handle_interval(&mut self, cx: &mut Context) {
+        self.emit(cx);
+        self.untold.retain(|verdict| {
+            let member = cx.members.get(verdict.peer);
+            member.is_some_and(|it| {
+                it.generation() == verdict.generation && it.state() != MemberState::Left
+            })
+        });
+        let is_due = |verdict: &&mut Verdict| {
+            !verdict.was_sent || verdict.time_since_return(cx.now, &cx.members).is_some()
+        };
+        let mut due: Vec<&mut Verdict> = self.untold.iter_mut().filter(is_due).collect();
+        cx.rng.shuffle(&mut due);
+        for verdict in due.into_iter().take(PINGS_PER_INTERVAL) {
+            verdict.was_sent = true;
+            let time_since_return = verdict.time_since_return(cx.now, &cx.members);
+            if time_since_return.is_some() && verdict.ping.is_none() {
+                verdict.ping = Some(cx.rng.u32(1..));
+            }
+            let ping = Ping {
+                id: verdict.ping.unwrap_or(0),
+                failed_ago: Some(time_since_return.unwrap_or_default()),
+                ..Ping::default()
+            };
+            cx.send(&cx.path_to(verdict.peer).bare(), &Message::Ping(ping));
+        }
+    }
+
+    pub(super) fn handle_ping(&mut self, cx: &mut Context, sender: &Sender, ping: Ping) {
+        if ping.is_answer {
+            self.untold.retain(|it| it.peer != sender.peer || it.ping != Some(ping.id));
+        } else if let Some(ago) = ping.failed_ago
+            // One event covers all the reports before it.
+            && self.last_event.is_none_or(|last| ago < cx.now - last)
+        {
+            self.reporter = Some(sender.peer);
+            self.emit(cx);
+        }
+    }
+
+    /// Emits the event if it is due, which is at most once per interval.
+    fn emit(&mut self, cx: &mut Context) {
+        let is_due = self.last_event.is_none_or(|last| cx.now - last >= cx.config.interval);
+        let Some(peer) = self.reporter.take_if(|_| is_due) else { return };
+        self.last_event = Some(cx.now);
+        let name = cx.members.name(peer);
+        cx.out.log(Level::Info, format!("{} had reported this node as failed", name.at(peer)));
+        cx.out.events.push(Event::ReportedFailed { peer, name });
+    }
+}
