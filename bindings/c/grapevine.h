@@ -346,7 +346,8 @@ typedef struct gv_change {
 /*
  * Reports the entries that gv_find returns now, and then every change to them. An entry is also
  * removed when its member fails or leaves. A slow reader may skip intermediate values, but always
- * gets the latest.
+ * gets the latest. Once the node has joined, you have the whole initial state as soon as
+ * gv_next_change with a timeout of 0 finds nothing.
  */
 gv_changes *gv_watch(gv_node *node, const char *prefix);
 

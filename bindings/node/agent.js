@@ -59,6 +59,8 @@ class Agent {
   #chunksRead = 0
   #isProbing = false
   #problem
+  // Why the agent has turned this connection away.
+  #refusal
   #hasServed = false
   /** The error that a spawned agent returned for the leave request, if any. */
   leaveProblem
@@ -81,7 +83,8 @@ class Agent {
       runFor(undefined, read, chunk)
     })
     transport.output.on('drain', () => this.#flush())
-    this.ended = transport.ended.then((problem) => {
+    this.ended = transport.ended.then((reason) => {
+      const problem = this.#refusal ?? reason
       this.#problem = problem
       for (const id of this.#pending.keys()) this.#remove(id).reject(problem)
       return problem
@@ -297,6 +300,9 @@ class Agent {
     const message = attempt(() => this.#parse(line))
     if (typeof message?.event === 'string') return onEvent(message, line)
     if (message?.id === LEAVE_ID && message.error) this.leaveProblem = errorOf(message.error)
+    if (message?.id === null && message.error?.code === 'too_many_connections') {
+      this.#refusal = errorOf(message.error)
+    }
     const request = this.#remove(message?.id)
     if (!request) return
     if (message.error) request.reject(errorOf(message.error))

@@ -1,11 +1,11 @@
 'use strict'
-// A copy of the agent's shared keys, which answers reads while the agent can't.
+// A copy of the shared keys that this process uses, which answers reads while the agent can't.
 
 const { parseLine } = require('./values')
 
 class Copy {
   isWanted = false
-  isComplete = false
+  #prefixes = []
   // For each key, the agent's `line` and its `expiry`. Each reader gets a value of its own.
   #keys = new Map()
   // Where changes go. While a new agent is sending its keys, readers still see the old ones.
@@ -13,15 +13,19 @@ class Copy {
 
   /** Asks an agent for its keys. If it exits first, the next connection asks again. */
   follow(agent) {
-    agent?.request('shared_watch', { copy: true, resume: this.isComplete }).catch(() => {})
+    agent?.request('shared_copy', { prefixes: this.#prefixes }).catch(() => {})
   }
 
-  receive({ event, change, key, ttl_ms = Infinity }, line) {
+  covers(key) {
+    return typeof key === 'string' && this.#prefixes.some((prefix) => key.startsWith(prefix))
+  }
+
+  receive({ event, prefix, change, key, ttl_ms = Infinity }, line) {
     if (event === 'copying') {
-      this.#incoming = new Map()
+      this.#incoming = new Map([...this.#keys].filter(([key]) => !key.startsWith(prefix)))
     } else if (event === 'copied') {
       this.#keys = this.#incoming
-      this.isComplete = true
+      this.#prefixes = [prefix, ...this.#prefixes.filter((other) => !other.startsWith(prefix))]
     } else if (event === 'change' && change === 'removed') {
       this.#incoming.delete(key)
     } else if (event === 'change') {

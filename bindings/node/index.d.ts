@@ -78,7 +78,7 @@ declare namespace Gossip {
     /** Like `find`, but matches the exact key, so there is at most one entry per member. */
     findKey<T = unknown>(key: string, options?: Abortable): Promise<Entry<T>[]>
     /** Yields what `find` returns, then every change. A slow reader skips to the latest value. */
-    watch<T = unknown>(prefix?: string, options?: Abortable): Stream<Change<T>>
+    watch<T = unknown>(prefix?: string, options?: Abortable): Watch<Entry<T>, Change<T>>
     /** Yields the current state, then live events. `missed` reports a gap or a reconnection. */
     subscribe(options?: Abortable & { prefix?: string }): Stream<Event>
 
@@ -164,7 +164,7 @@ declare namespace Gossip {
     /** Lists the shared keys under a prefix. */
     list<T = unknown>(prefix?: string, options?: Abortable): Promise<SharedEntry<T>[]>
     /** Yields what `list` returns, then every change. A slow reader skips to the latest value. */
-    watch<T = unknown>(prefix?: string, options?: Abortable): Stream<SharedChange<T>>
+    watch<T = unknown>(prefix?: string, options?: Abortable): Watch<SharedEntry<T>, SharedChange<T>>
   }
 
   interface Topic<T = unknown> {
@@ -403,7 +403,7 @@ declare namespace Gossip {
     /**
      * How long to wait for an agent that is down or frozen, counted from when that began. After
      * that, requests reject at once with `no_agent`, one warning is emitted, and subscribers get
-     * `missed`. Shared keys are read from a copy, once the process has read any. Default: 10000.
+     * `missed`. The shared keys that the process uses are read from a copy. Default: 10000.
      */
     timeout?: number
     /**
@@ -466,11 +466,20 @@ declare namespace Gossip {
   /**
    * An async iterator that holds its own connection to the agent until the loop ends or `return` is
    * called. It waits for a restarted agent without a time limit, and throws if a spawned agent
-   * exits.
+   * exits or the agent refuses it, for example with `too_many_connections`.
    */
   interface Stream<T> extends AsyncIterableIterator<T> {
     return(): Promise<IteratorResult<T>>
     [Symbol.asyncDispose](): Promise<void>
+  }
+
+  interface Watch<E, C> extends Stream<C> {
+    /**
+     * Waits until the initial state is complete, and resolves to its entries, which may be none. The
+     * stream then goes on with the changes to them. Rejects with `not_joined` or `no_agent` after
+     * `timeout` milliseconds (default: 10000), and you can try again.
+     */
+    initial(options?: { timeout?: number }): Promise<E[]>
   }
 
   interface Member {

@@ -27,7 +27,7 @@ const { Outages } = require('./outages')
 const { parsePattern } = require('./pattern')
 const { argumentsOf, checkNoMore, environment, findUnknown, normalize } = require('./settings')
 const { SharedKeys, Topic, entryIn } = require('./shared')
-const { ASYNC_DISPOSE, EventQueue, Stream, View } = require('./streams')
+const { ASYNC_DISPOSE, EventQueue, Stream, View, Watch } = require('./streams')
 const { Json, callJsonOf, jsonOf, objectOf, parseLine, patternJsonOf } = require('./values')
 const { Deadline, Slots, repeatIfOverloaded } = require('./waiting')
 
@@ -41,6 +41,10 @@ const WAIT_MS = 10_000
 const RECHECK_MS = 100
 // The errors that an outage causes.
 const OUTAGE = ['no_agent', 'agent_ended', 'not_joined']
+// The errors after which a read falls back on the copy.
+const NO_ANSWER = [...OUTAGE, 'stopped', 'too_many_connections']
+// The errors after which a stream tries again. Any other refusal would only be repeated.
+const TEMPORARY = [...OUTAGE, 'stopped', 'overloaded']
 const FILTER_OPTIONS = ['zone', 'withKeys', 'withValues', 'withoutSelf']
 const ALL_OPTIONS = ['timeout', 'signal', 'idempotent', 'custom', 'prior', 'context', 'detached']
 const ACT_OPTIONS = [...ALL_OPTIONS, 'shard', 'to']
@@ -58,7 +62,7 @@ const folders = new Set()
 process.on('exit', () => folders.forEach(removeFolder))
 
 class Node extends EventEmitter {
-  /** The gossip address, which peers can use as a seed. It may change until the node joins. */
+  /** The gossip address, which peers can use as a seed. It may change until it meets a peer. */
   addr
   /** The name of the member, or its address if it has none. */
   name
@@ -85,7 +89,7 @@ class Node extends EventEmitter {
   // What shared keys and topics need from this node.
   #access = {
     read: (...args) => this.#readShared(...args),
-    copyAfter: (error) => this.#copyAfter(error),
+    copyAfter: (...args) => this.#copyAfter(...args),
     subscribe: (...args) => this.#subscribeToTopic(...args),
     write: (...args) => this.#write(...args),
     stream: (...args) => this.#stream(...args),
@@ -106,7 +110,10 @@ class Node extends EventEmitter {
         isRequired,
         onDown: (problem) => this.#link.giveUp(problem),
         onOutage: (text) => this.#reportOutage(text),
-        onHealth: () => this.#announceDeferred(),
+        onHealth: ({ peer, name }) => {
+          if (this.addr) Object.assign(this, { addr: peer, name })
+          this.#announceDeferred()
+        },
       })
     }
     this.#link = new Link({
@@ -119,9 +126,11 @@ class Node extends EventEmitter {
         if (event.event === 'call') this.#actions.run(event, agent)
         else this.#copy.receive(event, line)
       },
-      // Retrying won't help if the user isn't allowed to use the socket.
-      reconnects: ({ details }) =>
-        isAttached && (!isRequired || this.addr !== undefined || details?.cause !== 'EACCES'),
+      reconnects: ({ code, details }) => {
+        const isRefused = code === 'too_many_connections' || details?.cause === 'EACCES'
+        const isAttachWaiting = isRequired && this.addr === undefined
+        return isAttached && !(isRefused && isAttachWaiting)
+      },
     })
     this.#link.ended.then((problem) => this.#emit('close', this.#leaving ? undefined : problem))
   }
@@ -158,7 +167,7 @@ class Node extends EventEmitter {
 
   async #waitForJoin(name, fields, options) {
     const { alive } = await this.#wait(name, fields, options)
-    // The address is final now. If the agent has just exited, the next connection asks for it.
+    // The address may have changed. If the agent has just exited, the next connection asks for it.
     const identity = this.#link.agent?.identity(this.#deadline(options.signal))
     Object.assign(this, await identity?.catch(() => {}))
     return alive
@@ -277,16 +286,16 @@ class Node extends EventEmitter {
 
   #readShared(name, fields, signal) {
     if (!this.#isAttached || this.#isDrained) return this.#request(name, fields, signal)
-    if (this.#copy.isComplete)
+    if (this.#copy.covers(fields.key ?? fields.prefix))
       return traced(() => this.#outages.read(name, fields, this.#deadline(signal)))
     if (!this.#copy.isWanted) this.#copy.follow(this.#agent)
     this.#copy.isWanted = true
     return this.#query(name, fields, signal)
   }
 
-  #copyAfter(error) {
-    const isAway = [...OUTAGE, 'stopped'].includes(error.code) && !this.#isDrained
-    if (!isAway || !this.#copy.isComplete) throw error
+  #copyAfter(error, key) {
+    const isAway = NO_ANSWER.includes(error.code) && !this.#isDrained
+    if (!isAway || !this.#copy.covers(key)) throw error
     return this.#copy
   }
 
@@ -472,8 +481,9 @@ class Node extends EventEmitter {
   async #emitAll(events) {
     try {
       for await (const event of events) this.#emit(event.event, event)
-    } catch {
-      // The agent has exited for good, which `close` reports.
+    } catch (error) {
+      // If a spawned agent has exited, `close` reports that.
+      if (this.#isAttached || !TEMPORARY.includes(error.code)) this.#emit('error', error)
     }
   }
 
@@ -594,8 +604,10 @@ class Node extends EventEmitter {
 
   #stream(source, signal) {
     if (this.#isDrained) throw refused('stopped', 'the node was closed')
-    const reconnects = ({ code }) => this.#isAttached && code !== 'invalid_topic'
-    const stream = new Stream(source, { open: this.#connect, reconnects, signal })
+    const reconnects = ({ code, details }) =>
+      this.#isAttached && TEMPORARY.includes(code) && details?.cause !== 'EMFILE'
+    const Kind = source instanceof View ? Watch : Stream
+    const stream = new Kind(source, { open: this.#connect, reconnects, signal })
     this.#streams.add(stream)
     stream.ended.then(() => this.#streams.delete(stream))
     return stream

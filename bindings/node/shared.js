@@ -32,13 +32,13 @@ class SharedKeys {
 
   async entry(key, options = {}) {
     const reply = this.#node.read('shared_get', { key }, signalOf(options))
-    return entryIn(reply).catch((error) => this.#node.copyAfter(error).get(key))
+    return entryIn(reply).catch((error) => this.#node.copyAfter(error, key).get(key))
   }
 
   async list(prefix = '', options = {}) {
     return this.#node.read('shared_list', { prefix }, signalOf(options)).then(
       ({ entries }) => entries,
-      (error) => this.#node.copyAfter(error).list(prefix),
+      (error) => this.#node.copyAfter(error, prefix).list(prefix),
     )
   }
 

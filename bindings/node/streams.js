@@ -1,15 +1,16 @@
 'use strict'
 // Watches and subscriptions as async iterators. Each has its own connection to the agent.
 
-const { aborted, checkString, copyOf } = require('./errors')
+const { aborted, checkOptions, checkString, copyOf, milliseconds, refused } = require('./errors')
 const { Link } = require('./link')
 const { parseLine } = require('./values')
-const { Deadline, onAbort } = require('./waiting')
+const { Deadline, Waiters, onAbort } = require('./waiting')
 
 // Reading pauses at this many unread events or characters. Once its own buffer is full too, the
 // agent drops events, and reports their number as `missed`.
 const MAX_EVENTS = 512
 const MAX_CHARS = 1 << 20
+const INITIAL_MS = 10_000
 // Node.js defines the symbol in this way from version 18.18 on.
 const ASYNC_DISPOSE = Symbol.asyncDispose ?? Symbol.for('nodejs.asyncDispose')
 
@@ -18,7 +19,7 @@ class Stream {
   #source
   #link
   #items = this.#read()
-  #wake = () => {}
+  #waiters = new Waiters()
   #isClosed = false
   #problem
   #signal
@@ -57,6 +58,18 @@ class Stream {
     await this.#link.connected(new Deadline(Infinity, this.#signal))
   }
 
+  /** Resolves once the source has its initial state. */
+  async synced(timeout) {
+    const deadline = new Deadline(timeout, this.#signal)
+    while (!this.#source.isSynced) {
+      deadline.throwIfAborted()
+      if (this.#problem) throw copyOf(this.#problem)
+      if (await this.#waiters.wait(deadline)) continue
+      const text = "the agent hasn't sent all entries; `grapevine wait-joined` shows why"
+      throw refused(this.#link.agent ? 'not_joined' : 'no_agent', text)
+    }
+  }
+
   /** Tells a subscriber that messages aren't getting through. */
   reportOutage() {
     this.#source.reportOutage?.()
@@ -89,13 +102,34 @@ class Stream {
       const item = this.#source.take()
       if (item) yield item
       else if (this.#problem) throw copyOf(this.#problem)
-      else await new Promise((resolve) => (this.#wake = resolve))
+      else await this.#waiters.wait(new Deadline(Infinity))
     }
+  }
+
+  #wake() {
+    this.#waiters.wakeAll()
+  }
+}
+
+/** The stream of a `View`. */
+class Watch extends Stream {
+  #view
+
+  constructor(view, options) {
+    super(view, options)
+    this.#view = view
+  }
+
+  async initial(options = {}) {
+    const { timeout } = checkOptions(options, ['timeout'])
+    await this.synced(milliseconds('timeout', timeout) ?? INITIAL_MS)
+    return this.#view.takeAll()
   }
 }
 
 /** The live view. It keeps one pending change for each entry, however slow the reader is. */
 class View {
+  isSynced = false
   #request
   #prefix
   #hasFollowed = false
@@ -117,6 +151,7 @@ class View {
   }
 
   add({ event, ...entry }, _agent, line) {
+    if (event === 'synced') this.isSynced = true
     if (event !== 'change') return
     const id = `${entry.peer} ${entry.key}`
     const isRemoved = entry.change === 'removed'
@@ -126,6 +161,13 @@ class View {
     if (isRemoved && isNewToReader) this.#pending.delete(id)
     else if (isRemoved) this.#pending.set(id, entry)
     else this.#pending.set(id, { ...entry, change: isNewToReader ? 'added' : 'updated' })
+  }
+
+  /** Returns all entries, instead of the pending changes. */
+  takeAll() {
+    this.#pending.clear()
+    const changes = [...this.#known.values()].map((line) => parseLine(line))
+    return changes.map(({ event, change, ...entry }) => entry)
   }
 
   take() {
@@ -209,4 +251,4 @@ class MessageQueue extends Queue {
   }
 }
 
-module.exports = { ASYNC_DISPOSE, EventQueue, MessageQueue, Stream, View }
+module.exports = { ASYNC_DISPOSE, EventQueue, MessageQueue, Stream, View, Watch }

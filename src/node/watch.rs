@@ -43,6 +43,9 @@ pub enum Change<T = Entry> {
 /// Create one with [`Node::watch`] for the entries of live members, or with `SharedKeys::watch` for
 /// shared keys.
 ///
+/// The initial entries are there right away: once the node is [ready](Event::Ready), you have all
+/// of them when [`try_iter`](Watch::try_iter) ends.
+///
 /// Changes that cancel each other out before you read them are not reported. A watch does not keep
 /// the node running.
 pub struct Watch<T = Entry> {
@@ -258,6 +261,12 @@ impl<T> Watch<T> {
             self.events.wake_if_pending();
         }
         change
+    }
+
+    /// Looks at all entries, so that `next_found` leads up to the current state. Not public API.
+    #[doc(hidden)]
+    pub fn find_all(&self) {
+        self.view.lock().refresh_all();
     }
 
     /// Refreshes the entries affected by an event.

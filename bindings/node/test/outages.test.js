@@ -28,7 +28,7 @@ for (const [outage, begin] of Object.entries(OUTAGES)) {
     const messages = collect(await node.topic('t').subscribe())
     await node.shared.set('deleted', 1)
     await node.shared.set('renewed', 1, { ttl: 2000 })
-    await node.shared.get('other')
+    await node.shared.list()
     await node.shared.set('renewed', 1, { ttl: 600_000 })
     await node.shared.set('brief', 1, { ttl: 2000 })
     await node.shared.delete('deleted')
@@ -48,6 +48,38 @@ for (const [outage, begin] of Object.entries(OUTAGES)) {
     assert.equal(warn.mock.callCount(), 1)
   })
 }
+
+test('the copy has only the families of keys that were read', async (t) => {
+  t.mock.method(process, 'emitWarning', () => {})
+  const { control, stop } = await startAgent(t)
+  const { shared } = await attach(t, { control, timeout: 3000 })
+  for (const key of ['flags/a', 'flags/b', 'limits/a', 'jobs/a']) await shared.set(key, 1)
+  await Promise.all([shared.get('flags/a'), shared.get('limits/a')])
+  await stop()
+  assert.deepEqual([await shared.get('flags/b'), await shared.get('limits/a')], [1, 1])
+  await assert.rejects(shared.get('jobs/a'), { code: /no_agent|agent_ended/ })
+})
+
+test("a watch's initial state waits for the join", async (t) => {
+  const other = await start(t)
+  await other.shared.set('k', 1)
+  const node = await start(t, { seed: '127.0.0.1:1' })
+  const watch = node.shared.watch('k')
+  await assert.rejects(watch.initial({ timeout: 200 }), { code: /not_joined|no_agent/ })
+  await node.join(other.addr)
+  assert.deepEqual((await watch.initial()).map(({ value }) => value), [1])
+  await other.shared.set('k', 2)
+  assert.equal((await watch.next()).value.value, 2)
+  assert.deepEqual(await node.watch('none/').initial(), [])
+})
+
+test('a stream that the agent has no room for fails', async (t) => {
+  const node = await attach(t, { control: (await startAgent(t)).control })
+  const leak = async () => {
+    for (let n = 0; n < 700; n++) await node.watch().initial()
+  }
+  await assert.rejects(leak, { code: 'too_many_connections' })
+})
 
 test('an application can start without its agent', async (t) => {
   t.mock.method(process, 'emitWarning', () => {})

@@ -35,7 +35,7 @@ def test_flags_outlive_the_agent_and_the_outage_is_reported_once(agent, outage, 
         messages = node.topic("t").subscribe()
         node.shared["deleted"] = 1
         node.shared.set("renewed", 1, ttl=2)
-        node.shared.get("other")
+        node.shared.list()
         node.shared.set("renewed", 1, ttl=600)
         node.shared.set("brief", 1, ttl=2)
         del node.shared["deleted"]
@@ -50,6 +50,17 @@ def test_flags_outlive_the_agent_and_the_outage_is_reported_once(agent, outage, 
             assert code_of(node.find) in ("no_agent", "not_joined")
             assert time.monotonic() < end
         assert until(lambda: caplog.text.count("fail at once")) == 1 and messages.next() is None
+
+
+def test_copy_has_only_the_families_that_were_read(agent):
+    with attach(agent.control, LONG) as writer:
+        for key in ["flags/a", "flags/b", "limits/a", "jobs/a"]:
+            writer.shared[key] = 1
+    with attach(agent.control, 3) as node:
+        assert node.shared["flags/a"] == node.shared["limits/a"] == 1
+        kill(agent)
+        assert node.shared["flags/b"] == node.shared["limits/a"] == 1
+        assert code_of(node.shared.get, "jobs/a") == code_of(node.shared.list) == "no_agent"
 
 
 def test_request_that_was_refused_in_an_outage_never_takes_effect(agent):

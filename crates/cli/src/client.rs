@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_REPLY_BYTES: usize = 256 << 20;
 
 /// The errors that may go away by themselves.
-const TEMPORARY: [&str; 4] = ["stopped", "overloaded", "too_many_connections", "map_full"];
+const TEMPORARY: [&str; 3] = ["stopped", "overloaded", "map_full"];
 
 /// A connection to an agent.
 pub struct Client {
@@ -245,10 +245,12 @@ fn cannot_connect(path: &Path, error: &io::Error) -> Failure {
         ErrorKind::ConnectionRefused => {
             format!("{path} is not a socket; set --control to the socket of an agent")
         }
-        ErrorKind::PermissionDenied => format!(
-            "no access to {path}: the agent belongs to another user, who can give your group \
-             access with --control-group"
-        ),
+        ErrorKind::PermissionDenied => {
+            return Failure::Refused(format!(
+                "no access to {path}: the agent belongs to another user, who can give your group \
+                 access with --control-group"
+            ));
+        }
         _ => format!("cannot connect to {path}: {error}"),
     })
 }

@@ -23,14 +23,17 @@ from . import _native
 from ._copy import Copy
 from ._forks import check_thread_is_safe, is_before_uwsgi_fork, not_for_children, notice_fork
 from ._forks import warn_if_threads_stall
-from ._link import Connection, Link, Request, ended, fields
+from ._link import LINE_BYTES, RETRY, Connection, Link, Request, ended, fields
 from ._outages import MainLink
 from ._types import Entry, Error, entry_of, log, milliseconds, reported
 from ._values import dumps
-from ._waiting import Reply, start_thread, take
+from ._waiting import Reply, Steps, start_thread, take
 
-# The maximum number of items buffered here. The rest stay in the agent's own bounded queue.
+# How many items and bytes are buffered here. The rest stay in the agent's own bounded queue.
 WAITING = 1024
+WAITING_BYTES = 8 << 20
+# Calls get more room, because those that don't fit are refused.
+WAITING_CALL_BYTES = 256 << 20
 # How long a pattern stays offered after its last worker exits, so a replacement can take over.
 LINGER_MS = 5000
 # How long to let the agent report a timeout itself, since it knows more about the cause.
@@ -43,6 +46,8 @@ PART_BYTES = 1 << 15
 MAX_INHERITED_AGE = 10
 # The errors that an outage causes.
 OUTAGE = ("no_agent", "not_joined")
+# The errors after which a read falls back on the copy.
+NO_ANSWER = (*OUTAGE, "stopped", "too_many_connections")
 
 
 class Ticket(NamedTuple):
@@ -136,6 +141,8 @@ class Feed:
         self._agent = agent
         self._request = request
         self._items: collections.deque[Any] = collections.deque()
+        self._bytes = 0
+        self._refusal: Error | None = None
         self._create_locks()
         # Whether the descriptor is in use, and whether it is readable.
         self._is_polled = False
@@ -144,11 +151,14 @@ class Feed:
         self._is_confirmed = is_deferred
         self._reader, self._writer = socket.socketpair()
         not_for_children.add(self)
-        self._link = Link(agent.locate, agent.timeout, self._greet, self._receive)
+        self._link = Link(
+            agent.locate, agent.timeout, self._greet, self._receive, on_refusal=self._refused
+        )
         if is_deferred:
             return
         try:
             take(self._link.submit(Request(request, agent.reply_time, self._confirm)))
+            self._wait_for_start()
         except BaseException:
             self.close()
             raise
@@ -163,7 +173,7 @@ class Feed:
 
     def wait(self, timeout: float) -> None:
         with self._arrived:
-            if not self._items and not self._ended:
+            if not self._items and not self._ended and not self._refusal:
                 self._arrived.wait(timeout)
 
     def take(self) -> Any:
@@ -171,8 +181,12 @@ class Feed:
         with self._changed:
             self._check()
             if not self._items:
+                if self._refusal:
+                    self._link.close()
+                    raise self._refusal
                 return None
             item = self._items.popleft()
+            self._bytes -= item.pop(LINE_BYTES, 0)
             self._update_descriptor()
             self._changed.notify_all()
             return item
@@ -194,6 +208,19 @@ class Feed:
     def _confirm(self, _reply: Any) -> None:
         self._is_confirmed = True
 
+    def _wait_for_start(self) -> None:
+        """Waits for the items that an embedded node would have right away."""
+
+    def _refused(self, error: Error) -> None:
+        """Tells the reader, who would otherwise wait forever."""
+        if error.code == "overloaded":
+            raise ConnectionResetError(error.text)  # which makes the link try again
+        with self._changed:
+            if not self._ended:
+                self._refusal = error
+                self._update_descriptor()
+                self._arrived.notify_all()
+
     def _greet(self) -> Iterable[str]:
         # Until the first request has its reply, the link repeats that one.
         return self._resume() if self._is_confirmed else ()
@@ -204,20 +231,24 @@ class Feed:
     def _receive(self, event: Any, connection: Connection) -> None:
         raise NotImplementedError
 
+    def _has_room(self) -> bool:
+        return len(self._items) < WAITING and self._bytes < WAITING_BYTES
+
     def _put(self, item: Any) -> None:
         with self._changed:
-            self._changed.wait_for(lambda: self._ended or len(self._items) < WAITING)
+            self._changed.wait_for(lambda: self._ended or self._has_room())
             self._append(item)
 
     def _append(self, item: Any) -> None:
         with self._changed:
-            if not self._ended:
+            if not self._ended and not self._refusal:
                 self._items.append(item)
+                self._bytes += item.get(LINE_BYTES, 0)
                 self._update_descriptor()
                 self._arrived.notify()
 
     def _update_descriptor(self) -> None:
-        if self._is_polled and self._is_readable != bool(self._items):
+        if self._is_polled and self._is_readable != bool(self._items or self._refusal):
             self._is_readable = not self._is_readable
             if self._is_readable:
                 self._writer.send(b"1")
@@ -255,26 +286,59 @@ class MessageFeed(Feed):
     def report_outage(self) -> None:
         missed = {"event": "missed", "count": 0}
         with self._changed:
-            if not self._items or self._items[-1] != missed:
+            if not self._items or self._items[-1].get("count") != 0:
                 self._append(missed)
 
 
 class ChangeFeed(Feed):
     def __init__(self, agent: Agent, request: str, is_deferred: bool) -> None:
-        self._known: dict[tuple[str | None, str], Any] = {}
+        self._known: dict[tuple[str | None, str], str] = {}
+        self._known_bytes = 0
+        # The agent's last word on the initial state: "syncing" or "synced".
+        self._progress: str | None = None
         super().__init__(agent, request, is_deferred)
 
+    def synced(self, timeout: float | None) -> Steps[None]:
+        end = math.inf if timeout is None else time.monotonic() + timeout
+        while self._progress != "synced" and not self._refusal:
+            self._check()
+            if time.monotonic() >= end:
+                code = "not_joined" if self._link.connection else "no_agent"
+                text = "the agent hasn't sent all entries; `grapevine wait-joined` shows why"
+                raise reported(code, text, not_run=True)
+            yield RETRY
+
+    def _wait_for_start(self) -> None:
+        with self._changed:
+            received = None
+            while not self._progress:
+                if received == len(self._items):
+                    raise reported("no_agent", "the agent has stopped sending", not_run=True)
+                received = len(self._items)
+                self._changed.wait_for(lambda: self._progress, self._agent.reply_time)
+
+    def _has_room(self) -> bool:
+        """The entries themselves always fit, so that the initial state can be complete."""
+        extra_items = len(self._items) - len(self._known)
+        extra_bytes = self._bytes - self._known_bytes
+        return not self._progress or extra_items < WAITING and extra_bytes < WAITING_BYTES
+
     def _receive(self, event: Any, connection: Connection) -> None:
+        if event["event"] in ("syncing", "synced"):
+            with self._changed:
+                self._progress = event["event"]
+                self._changed.notify_all()
         if event["event"] != "change":
             return
         # A shared key has no peer.
         place = event.get("peer"), event["key"]
-        if event["change"] == "removed":
-            self._known.pop(place, None)
-        else:
+        self._known_bytes -= len(self._known.pop(place, ""))
+        if event["change"] != "removed":
             # As text, because the reader may modify the value.
-            entry = {name: it for name, it in event.items() if name not in ("event", "change")}
+            skipped = ("event", "change", LINE_BYTES)
+            entry = {name: it for name, it in event.items() if name not in skipped}
             self._known[place] = dumps(entry)
+            self._known_bytes += len(self._known[place])
         self._put(event)
 
     def _resume(self) -> Iterable[str]:
@@ -327,15 +391,21 @@ class CallFeed(Feed):
     def _resume(self) -> Iterable[str]:
         return () if self._is_withdrawn else [self._request]
 
+    def _refused(self, error: Error) -> None:
+        """An offer goes on, because the agent may only have refused one answer."""
+
+    def _has_room(self) -> bool:
+        return len(self._items) < WAITING and self._bytes < WAITING_CALL_BYTES
+
     def _receive(self, event: Any, connection: Connection) -> None:
         if event["event"] != "call":
             return
         ticket = Ticket(connection, event["call"], event["deadline_ms"] / 1000)
         event["ticket"] = ticket
-        if len(self._unanswered) >= WAITING:
+        if len(self._unanswered) >= WAITING or not self._has_room():
             self._forget_expired()
         # The link must not wait for room, because it also sends the answers.
-        if len(self._items) >= WAITING:
+        if not self._has_room():
             with contextlib.suppress(Error):
                 text = "too many calls are waiting for the application"
                 self.refuse(ticket, "overloaded", text, "null", True)
@@ -348,6 +418,7 @@ class CallFeed(Feed):
         self._unanswered -= {call for call in self._unanswered.copy() if call.deadline <= now}
         with self._changed:
             self._items = collections.deque(it for it in self._items if it["ticket"].deadline > now)
+            self._bytes = sum(it[LINE_BYTES] for it in self._items)
             if not self._ended:
                 self._update_descriptor()
 
@@ -518,15 +589,15 @@ class Agent:
 
     def shared_get(self, key: str) -> Any:
         try:
-            return _unless_missing(lambda: self._read_shared("shared_get", key=key))
+            return _unless_missing(lambda: self._read_shared("shared_get", key, key=key))
         except Error as error:
-            return self._copy_after(error).get(key)
+            return self._copy_after(error, key).get(key)
 
     def shared_list(self, prefix: str) -> Any:
         try:
-            return self._read_shared("shared_list", prefix=prefix)["entries"]
+            return self._read_shared("shared_list", prefix, prefix=prefix)["entries"]
         except Error as error:
-            return self._copy_after(error).list(prefix)
+            return self._copy_after(error, prefix).list(prefix)
 
     def shared_watch(self, prefix: str) -> Feed:
         return self._follow(ChangeFeed, fields("shared_watch", prefix=prefix))
@@ -627,21 +698,22 @@ class Agent:
             if self.is_required or error.code not in OUTAGE:
                 raise
 
-    def _read_shared(self, do: str, **plain: Any) -> Any:
+    def _read_shared(self, do: str, sought: str, **plain: Any) -> Any:
         link = self._link()
-        if self._copy.is_complete:
+        if self._copy.covers(sought):
             return take(link.submit(CopiedRead(fields(do, **plain), math.inf)))
-        # Without a thread, nothing would keep the copy current.
-        if not self._copy.is_wanted and not is_before_uwsgi_fork():
-            self._copy.is_wanted = True
-            if connection := link.connection:
-                link.note(connection, self._copy.request())
-        # The whole copy comes before the reply, so wait for as long as the agent is responsive.
+        with self._starting:
+            # Without a thread, nothing would keep the copy current.
+            if not self._copy.is_wanted and not is_before_uwsgi_fork():
+                self._copy.is_wanted = True
+                if connection := link.connection:
+                    link.note(connection, self._copy.request())
+        # The key's family comes before the reply, so wait for as long as the agent is responsive.
         text = fields(do, timeout_ms=milliseconds(self.timeout), **plain)
         return take(link.submit(Request(text, math.inf)))
 
-    def _copy_after(self, error: Error) -> Copy:
-        if error.code not in (*OUTAGE, "stopped") or not self._copy.is_complete:
+    def _copy_after(self, error: Error, sought: str) -> Copy:
+        if error.code not in NO_ANSWER or not self._copy.covers(sought):
             raise error
         return self._copy
 

@@ -1,4 +1,4 @@
-"""A copy of the agent's shared keys, which answers reads while the agent can't."""
+"""A copy of the shared keys that this process uses, which answers reads while the agent can't."""
 
 from __future__ import annotations
 
@@ -21,20 +21,25 @@ class Copy:
 
     def __init__(self) -> None:
         self.is_wanted = False
-        self.is_complete = False
+        self._prefixes: tuple[str, ...] = ()
         self._keys: dict[str, Copied] = {}
         # Where changes go. While a new agent is sending its keys, readers still see the old ones.
         self._incoming = self._keys
 
     def request(self) -> str:
-        return fields("shared_watch", copy=True, resume=self.is_complete)
+        return fields("shared_copy", prefixes=self._prefixes)
+
+    def covers(self, key: str) -> bool:
+        return isinstance(key, str) and key.startswith(self._prefixes)
 
     def receive(self, event: Any) -> None:
         if event["event"] == "copying":
-            self._incoming = {}
+            prefix = event["prefix"]
+            self._incoming = {k: it for k, it in self._keys.items() if not k.startswith(prefix)}
         elif event["event"] == "copied":
+            prefix = event["prefix"]
             self._keys = self._incoming
-            self.is_complete = True
+            self._prefixes = (prefix, *(it for it in self._prefixes if not it.startswith(prefix)))
         elif event["event"] == "change" and event["change"] == "removed":
             self._incoming.pop(event["key"], None)
         elif event["event"] == "change":

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import errno
 import itertools
 import math
 import re
@@ -33,6 +34,8 @@ MAX_REQUESTS = 8192
 MAX_PUBLISHING = 128
 # An agent that accepts the connection gets at least this long to reply, whatever the timeout is.
 MIN_PATIENCE = 1.0
+# The field that we add to each event, with the length of its line.
+LINE_BYTES = "line_bytes"
 # The start of a reply or a call, for lines that Python can't parse.
 LINE_START = re.compile(rb'\{(?:"event":"call",)?"(id|call)":(\d+)')
 
@@ -119,8 +122,9 @@ class Link:
     """`greet` returns the requests that begin each connection.
 
     `on_event` gets each event, with the connection that it came from. `on_note` gets the
-    successful replies to the greeting and other notes. They all run on the link's thread. Requests
-    fail once the agent has been gone or silent for `patience` seconds.
+    successful replies to the greeting and other notes, and `on_refusal` their errors. They all run
+    on the link's thread. Requests fail once the agent has been gone or silent for `patience`
+    seconds.
     """
 
     def __init__(
@@ -130,6 +134,7 @@ class Link:
         greet: Callable[[], Iterable[str]],
         on_event: Callable[[Any, Connection], None] = lambda *_: None,
         on_note: Callable[[Any], None] = lambda _: None,
+        on_refusal: Callable[[Error], None] = lambda _: None,
     ) -> None:
         self.connection: Connection | None = None
         self._locate = locate
@@ -137,6 +142,9 @@ class Link:
         self._greet = greet
         self._on_event = on_event
         self._on_note = on_note
+        self._on_refusal = on_refusal
+        self._last_refusal = ""
+        self._has_connected = False
         self._ended: str | None = None
         # Since when there has been no connection, or no reply to a prompt request.
         self._silent_since: float | None = time.monotonic()
@@ -255,7 +263,12 @@ class Link:
             connection = Connection(self._locate())
         except OSError as error:
             self._problem = error.strerror or str(error)
+            # A restarted agent's socket is private for a moment, before its group gets access.
+            if error.errno == errno.EACCES and not self._has_connected:
+                advice = "its user can give your group access with --control-group"
+                self._refuse_all("no_agent", f"{self._locate()}: {self._problem}; {advice}")
             return
+        self._has_connected = True
         self.connection = connection
         self._problem = "it is not responding"
         connection.notes.extend(self._greet())
@@ -354,14 +367,31 @@ class Link:
             return
         problem = form.get("error")
         if "event" in form:
+            form[LINE_BYTES] = len(line)
             self._on_event(form, connection)
         elif form.get("id") in self._requests:
             self._reply(form)
         elif problem and form.get("id") is None:
             if problem["code"] not in ("unknown_call", "stopped"):
-                log.warning("the agent has refused a request: %s", problem["message"])
+                self._refused(error_of(problem))
         elif form.get("id") is None:
             self._on_note(form)
+
+    def _refused(self, error: Error) -> None:
+        if error.text != self._last_refusal:
+            log.warning("the agent has refused a request: %s", error.text)
+        self._last_refusal = error.text
+        if error.code == "too_many_connections":
+            self._refuse_all(error.code, error.text)
+        self._on_refusal(error)
+
+    def _refuse_all(self, code: str, text: str) -> None:
+        """Fails the requests that someone is waiting for, because waiting wouldn't help."""
+        self._accept()
+        for number, request in list(self._requests.items()):
+            if request.patience != math.inf:
+                self._remove(number).finish(reported(code, text, not_run=not request.was_lost))
+        self._next_expiry = 0
 
     def _reject(self, line: bytearray, connection: Connection, text: str) -> None:
         start = LINE_START.match(line)

@@ -274,7 +274,7 @@ class Node:
 
     def watch(self, prefix: str = "") -> Watch:
         """Yields the entries that `find` returns now, and then every change to them."""
-        return self._keep(Watch(self._member.watch(prefix)))
+        return self._keep(Watch(self._member.watch(prefix), self._member.wait_joined))
 
     # Shared keys and topics
 
@@ -581,7 +581,7 @@ def attach(
     since that began. From then on they fail at once, with "no_agent" or "not_joined", one warning
     is logged, and subscribers get `Missed`. A call never waits longer than its own timeout.
 
-    Once this process has read a shared key, it keeps a copy of them all, and reads from that copy
+    Once this process has read "flags/a", it keeps a copy of all "flags/", and reads from that copy
     while the agent is away.
 
     With `required=False`, this returns even if there is no agent. So do `watch`, `subscribe`,

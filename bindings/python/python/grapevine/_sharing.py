@@ -106,7 +106,9 @@ class SharedKeys:
 
     def watch(self, prefix: str = "") -> SharedWatch:
         """Yields the entries that `list` returns now, and then every change to them."""
-        return self._node._keep(SharedWatch(self._node._member.shared_watch(prefix)))
+        member = self._node._member
+        wait = member.wait_readable if isinstance(member, _native.Member) else member.wait_joined
+        return self._node._keep(SharedWatch(member.shared_watch(prefix), wait))
 
     def _set(
         self, key: str, value: Any, ttl: float | None, wait: bool, timeout: float | None

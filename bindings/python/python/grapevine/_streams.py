@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import AsyncIterator, Generator, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any, Callable, Generic, TypeVar
 
 from ._types import Entry, Error, Event, Message, Missed, SharedEntry
 from ._types import delivery_of, entry_of, event_of, shared_entry_of
-from ._waiting import suppress_end, take, take_async
+from ._waiting import TIMEOUT, Steps, joined, run, run_async, suppress_end, take, take_async
 
 Item = TypeVar("Item")
 Self = TypeVar("Self", bound="Waitable")
@@ -113,21 +113,57 @@ class Events(Stream[Event]):
         return event_of(form)
 
 
-class Watch(Stream["tuple[str, Entry]"]):
+class Changes(Stream[tuple[str, Item]]):
+    def __init__(self, source: Any, wait_complete: Callable[[int], Any]) -> None:
+        super().__init__(source)
+        self._wait_complete = wait_complete
+        self._was_read = False
+
+    def initial(self, timeout: float | None = TIMEOUT) -> list[Item]:
+        """Waits until the initial state is complete, and returns its entries, which may be none.
+
+        The stream then goes on with the changes to them. Call this before you read anything. After
+        the timeout, it fails with "not_joined" or "no_agent", and you can try again.
+        """
+        return run(self._initial(timeout))
+
+    async def initial_async(self, timeout: float | None = TIMEOUT) -> list[Item]:
+        """`initial` for asyncio."""
+        return await run_async(self._initial(timeout))
+
+    def _initial(self, timeout: float | None) -> Steps[list[Item]]:
+        if self._was_read:
+            raise RuntimeError("call `initial` only once, and before you read from the watch")
+        synced = getattr(self._source, "synced", None)
+        yield from synced(timeout) if synced else joined(self._wait_complete, timeout)
+        latest = {}
+        while form := self._source.take():
+            latest[form.get("peer"), form["key"]] = self._convert(form)
+        return [entry for change, entry in latest.values() if change != "removed"]
+
+    def _convert(self, form: Any) -> tuple[str, Item]:
+        self._was_read = True
+        return form["change"], self._entry_of(form)
+
+    def _entry_of(self, form: Any) -> Item:
+        raise NotImplementedError
+
+
+class Watch(Changes[Entry]):
     """A stream of (change, entry) pairs, where change is "added", "updated" or "removed".
 
     A slow reader may skip intermediate values, but always gets the latest.
     """
 
-    def _convert(self, form: Any) -> tuple[str, Entry]:
-        return form["change"], entry_of(form)
+    def _entry_of(self, form: Any) -> Entry:
+        return entry_of(form)
 
 
-class SharedWatch(Stream["tuple[str, SharedEntry]"]):
+class SharedWatch(Changes[SharedEntry]):
     """Like `Watch`, for shared keys."""
 
-    def _convert(self, form: Any) -> tuple[str, SharedEntry]:
-        return form["change"], shared_entry_of(form)
+    def _entry_of(self, form: Any) -> SharedEntry:
+        return shared_entry_of(form)
 
 
 class Messages(Stream["Message | Missed"]):

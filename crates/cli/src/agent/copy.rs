@@ -1,96 +1,139 @@
 //! Keeps a client's copy of the shared keys current, so that it can read them without an agent.
 //!
+//! The copy has only the *families* of keys that the client has read. A key's family is its prefix
+//! up to the first `/`, or else the whole key.
+//!
 //! The changes travel over the same connection as the client's requests, and ahead of the replies
 //! that depend on them. So a client that falls back on its copy doesn't go back to an older value.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::{TryRecvError, select_biased};
-use grapevine::{SharedEntry, Watch};
+use crossbeam_channel::{Receiver, Select, Sender, TryRecvError, bounded};
+use grapevine::{EventFilter, SharedEntry, Watch};
 use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::json;
 
+use crate::agent::ledger::MAX_KEY_BYTES;
 use crate::agent::requester::Requester;
 use crate::agent::resume::change_line;
 use crate::agent::running::Agent;
 use crate::agent::streams::Stream;
 use crate::lines::Writer;
+use crate::protocol::line;
 
-/// The maximum number of changes that go ahead of one reply.
+/// The maximum number of changes to one family that go ahead of a reply.
 const MAX_AHEAD: usize = 256;
+/// A client that reads more families than this gets the whole table.
+const MAX_FAMILIES: usize = 64;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SharedCopy {
+    /// The families that the client has from an earlier agent.
+    #[serde(default)]
+    prefixes: Vec<String>,
+}
 
 pub struct ClientCopy {
-    prefix: String,
-    /// Whether the client has a copy from an earlier agent, which may be newer than the disk.
-    pub is_resumed: bool,
-    /// Set once the client has all keys.
-    watch: OnceLock<Watch<SharedEntry>>,
+    /// The client's keys in these families may be newer than the ones on disk.
+    resumed: Vec<String>,
+    /// By prefix, and without overlaps. A family has a watch once the client has its keys.
+    ///
     /// Locked from taking a change until it is written, which keeps the changes in order.
-    writer: Mutex<Writer>,
+    families: Mutex<BTreeMap<String, Option<Watch<SharedEntry>>>>,
+    added: (Sender<()>, Receiver<()>),
+    writer: Writer,
 }
 
 impl ClientCopy {
-    pub fn new(prefix: String, is_resumed: bool, writer: Writer) -> ClientCopy {
-        ClientCopy { prefix, is_resumed, watch: OnceLock::new(), writer: Mutex::new(writer) }
+    pub fn new(request: &SharedCopy, writer: Writer) -> ClientCopy {
+        let families = Mutex::default();
+        let mut copy = ClientCopy { resumed: Vec::new(), families, added: bounded(1), writer };
+        for prefix in &request.prefixes {
+            copy.add_family_of(prefix);
+        }
+        copy.resumed = copy.families.get_mut().keys().cloned().collect();
+        copy
     }
 
-    /// Returns the stream of changes. A first copy is written right away if possible, so that the
-    /// client has it by the time its first read returns.
-    pub fn open(self: Arc<Self>, agent: &Agent) -> Stream {
-        if !self.is_resumed && agent.shared.wait_readable(Duration::ZERO).is_ok() {
-            // If the client has disconnected, the stream finds that out too.
-            let _ = self.write_keys(agent);
-        }
+    pub fn open(self: Arc<Self>) -> Stream {
         Stream::new(move |agent, client, _| self.follow(agent, client))
     }
 
-    /// Writes the pending changes, ahead of a reply.
-    pub fn flush(&self) {
-        if let Some(watch) = self.watch.get() {
-            let _ = self.write_changes(watch, MAX_AHEAD);
+    /// Whether the client has this key or prefix from an earlier agent.
+    pub fn is_resumed(&self, key: &str) -> bool {
+        self.resumed.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Extends the copy to a key or prefix that the client is reading.
+    pub fn add_family_of(&self, key: &str) {
+        let mut families = self.families.lock();
+        if key.len() > MAX_KEY_BYTES || families.keys().any(|prefix| key.starts_with(prefix)) {
+            return;
+        }
+        let has_room = families.len() < MAX_FAMILIES;
+        let family = key.split_inclusive('/').next().filter(|_| has_room).unwrap_or("");
+        families.retain(|prefix, _| !prefix.starts_with(family));
+        families.insert(family.to_owned(), None);
+        let _ = self.added.0.try_send(());
+    }
+
+    /// Writes new families and pending changes, ahead of a reply.
+    pub fn flush(&self, agent: &Agent) {
+        let is_current = agent.has_joined()
+            || self.resumed.is_empty() && agent.shared.wait_readable(Duration::ZERO).is_ok();
+        if is_current {
+            // If the client has disconnected, the stream finds that out too.
+            let _ = self.write(agent, MAX_AHEAD);
         }
     }
 
     fn follow(&self, agent: &Agent, client: &Requester) -> io::Result<()> {
-        if !client.wait_for_newer_keys(agent, self.is_resumed) {
+        if !client.wait_for_newer_keys(agent, !self.resumed.is_empty()) {
             return Ok(());
         }
-        let watch = self.write_keys(agent)?;
-        let readable = watch.readable();
-        loop {
-            select_biased! {
-                recv(client.gone()) -> _ => return Ok(()),
-                recv(readable) -> _ => self.write_changes(watch, 1)?,
+        // Without a family, nothing else would tell that the node has stopped.
+        let end = agent.node.subscribe(EventFilter::all().kinds([]));
+        while !client.is_gone() && end.try_recv() == Err(TryRecvError::Empty) {
+            self.write(agent, 1)?;
+            let changes: Vec<Receiver<()>> =
+                self.families.lock().values().flatten().map(|it| it.readable().clone()).collect();
+            let mut select = Select::new();
+            for channel in changes.iter().chain([client.gone(), end.readable(), &self.added.1]) {
+                select.recv(channel);
             }
+            select.ready();
+            let _ = self.added.1.try_recv();
         }
+        // The node may have stopped with changes that the client doesn't have yet.
+        self.write(agent, MAX_AHEAD)
     }
 
-    /// Writes all keys, unless that has been done.
-    fn write_keys(&self, agent: &Agent) -> io::Result<&Watch<SharedEntry>> {
-        if let Some(watch) = self.watch.get() {
-            return Ok(watch);
-        }
-        let watch = agent.shared.watch_writes(&self.prefix);
-        let writer = self.writer.lock();
-        writer.write("{\"event\":\"copying\"}\n")?;
-        while let Some(change) = watch.next_found() {
-            writer.write(&change_line(change))?;
-        }
-        writer.write("{\"event\":\"copied\"}\n")?;
-        Ok(self.watch.get_or_init(|| watch))
-    }
-
-    /// Fails if the client has disconnected or the node has stopped.
-    fn write_changes(&self, watch: &Watch<SharedEntry>, limit: usize) -> io::Result<()> {
-        let writer = self.writer.lock();
-        for _ in 0..limit {
-            match watch.try_recv() {
-                Ok(change) => writer.write(&change_line(change))?,
-                Err(TryRecvError::Empty) => break,
-                Err(TryRecvError::Disconnected) => return Err(io::ErrorKind::UnexpectedEof.into()),
+    /// Writes new families, and up to `limit` changes to each of the others.
+    fn write(&self, agent: &Agent, limit: usize) -> io::Result<()> {
+        for (prefix, watch) in self.families.lock().iter_mut() {
+            let Some(watch) = watch else {
+                *watch = Some(self.write_family(agent, prefix)?);
+                continue;
+            };
+            for change in watch.try_iter().take(limit) {
+                self.writer.write(&change_line(change))?;
             }
         }
         Ok(())
+    }
+
+    fn write_family(&self, agent: &Agent, prefix: &str) -> io::Result<Watch<SharedEntry>> {
+        let watch = agent.shared.watch_writes(prefix);
+        self.writer.write(&line(&json!({"event": "copying", "prefix": prefix})))?;
+        while let Some(change) = watch.next_found() {
+            self.writer.write(&change_line(change))?;
+        }
+        self.writer.write(&line(&json!({"event": "copied", "prefix": prefix})))?;
+        Ok(watch)
     }
 }

@@ -3,13 +3,14 @@
 use std::io;
 use std::process::ExitStatus;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded, never};
-use grapevine::{EventFilter, EventKind, Node};
+use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, never};
+use grapevine::support::{Published, Subscribers};
+use grapevine::{EventFilter, EventKind, Node, Subscription};
 use grapevine_service::Service;
+use parking_lot::Mutex;
 
 use crate::agent::running::Agent;
 use crate::args::AgentArgs;
@@ -41,13 +42,9 @@ pub struct Running {
     groups: Groups,
 }
 
-/// The events waiting for a command. When the queue is full, the oldest are dropped.
+/// An event that waits for a command.
 #[derive(Clone)]
-struct Queue {
-    waiting: Receiver<EventLine>,
-    /// The number of dropped events that haven't been reported yet.
-    dropped: Arc<AtomicU64>,
-}
+struct Queued(Arc<EventLine>);
 
 impl Hook {
     pub fn new(command: &str, args: &AgentArgs) -> Result<Hook, Failure> {
@@ -88,8 +85,8 @@ impl Hook {
     /// Runs the command for these events, on `jobs` threads. Another thread queues the events as
     /// they happen, so that node and service events stay in order behind a slow command.
     pub fn start(self, agent: &Arc<Agent>, events: Events, groups: Groups) -> io::Result<Running> {
-        let (sender, waiting) = bounded(QUEUE_LENGTH);
-        let queue = Queue { waiting, dropped: Arc::default() };
+        let sender = Arc::default();
+        let queue = Arc::new(Subscribers::subscribe(&sender, (), QUEUE_LENGTH));
         let (working, ended) = bounded::<()>(0);
         for _ in 0..self.jobs {
             let hook = self.clone();
@@ -102,26 +99,24 @@ impl Hook {
                 hook.work(&queue, &agent, &groups);
             })?;
         }
-        let select = move || self.select(&events, &queue, &sender);
+        let select = move || self.select(&events, &sender);
         thread::Builder::new().name("select-events".to_owned()).spawn(select)?;
         Ok(Running { ended, groups })
     }
 
-    fn select(&self, events: &Events, queue: &Queue, sender: &Sender<EventLine>) {
+    fn select(&self, events: &Events, sender: &Mutex<Subscribers<Queued>>) {
         while let Some(event) = events.next(&never()) {
             // The subscription also delivers `stopped`.
             let is_selected = self.names.contains(&event.name());
             if is_selected || matches!(event, EventLine::Missed { .. }) {
-                queue.make_room();
-                let _ = sender.send(event);
+                sender.lock().publish(&Queued(Arc::new(event)));
             }
         }
     }
 
-    fn work(&self, queue: &Queue, agent: &Agent, groups: &Groups) {
-        loop {
-            let Some(line) = queue.next() else { return };
-            if let EventLine::Missed { count } = line {
+    fn work(&self, queue: &Subscription<Queued>, agent: &Agent, groups: &Groups) {
+        for Queued(line) in queue.iter() {
+            if let EventLine::Missed { count } = *line {
                 log::warn!("missed {count} events, because the --on-event commands can't keep up");
             }
             // `missed` is queued for the log even if it isn't selected.
@@ -161,22 +156,27 @@ impl Hook {
     }
 }
 
-impl Queue {
-    fn make_room(&self) {
-        if self.waiting.is_full()
-            && let Ok(oldest) = self.waiting.try_recv()
-        {
-            let count = if let EventLine::Missed { count } = oldest { count } else { 1 };
-            self.dropped.fetch_add(count, Ordering::SeqCst);
-        }
+impl Published for Queued {
+    type Filter = ();
+
+    fn passes(&self, (): &()) -> bool {
+        true
     }
 
-    /// Waits for the next event. Returns `None` after the last one.
-    fn next(&self) -> Option<EventLine> {
-        match self.dropped.swap(0, Ordering::SeqCst) {
-            0 => self.waiting.recv().ok(),
-            count => Some(EventLine::Missed { count }),
-        }
+    fn is_last(&self) -> bool {
+        false
+    }
+
+    fn missed(count: u64) -> Self {
+        Queued(Arc::new(EventLine::Missed { count }))
+    }
+
+    fn count(&self) -> u64 {
+        if let EventLine::Missed { count } = *self.0 { count } else { 1 }
+    }
+
+    fn bytes(&self) -> usize {
+        if let EventLine::Service(event) = &*self.0 { event.bytes() } else { 0 }
     }
 }
 

@@ -30,7 +30,7 @@ const MIN_BATCH: usize = 1_024;
 /// The limit on records that wait for their clients, unless the map is configured to be larger.
 const MAX_UNCLAIMED: usize = 1 << 17;
 /// A request can delete a key of any length, although no key this long exists.
-const MAX_KEY_BYTES: usize = 1_024;
+pub const MAX_KEY_BYTES: usize = 1_024;
 
 pub struct Ledger {
     records: HashMap<String, Record>,
@@ -217,7 +217,8 @@ impl Ledger {
         };
         match self.records.get(key) {
             Some(record) if record.kind == kind && is_latest(record) => Verdict::Latest,
-            Some(record) if is_unsaved && stamp > record.stamp => Verdict::Unknown,
+            // The later stamp proves that the record is outdated.
+            Some(record) if is_unsaved && stamp > record.stamp => Verdict::Latest,
             None if is_lost || is_unsaved => Verdict::Unknown,
             _ => Verdict::Superseded,
         }

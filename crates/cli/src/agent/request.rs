@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 use strum::{EnumDiscriminants, EnumString, IntoStaticStr, VariantNames};
 
 use crate::agent::calls::{Act, CallKind};
+use crate::agent::copy::SharedCopy;
 use crate::agent::import::Import;
 use crate::agent::joining::WhenJoined;
 use crate::agent::keyring::{self, Change};
@@ -60,6 +61,7 @@ pub enum Request {
     SharedGet(WhenJoined<shared::Get>),
     SharedList(WhenJoined<shared::List>),
     SharedWatch(streams::SharedWatch),
+    SharedCopy(SharedCopy),
     SharedExport(shared::Export),
     SharedImport(Import),
     Publish(shared::Publish),
@@ -126,6 +128,7 @@ impl Request {
             Kind::SharedDelete => Request::SharedDelete(fields_of(name, fields)?),
             Kind::SharedGet => Request::SharedGet(WhenJoined::parse(name, fields)?),
             Kind::SharedList => Request::SharedList(WhenJoined::parse(name, fields)?),
+            Kind::SharedCopy => Request::SharedCopy(fields_of(name, fields)?),
             Kind::SharedWatch => Request::SharedWatch(fields_of(name, fields)?),
             Kind::SharedExport => Request::SharedExport(fields_of(name, fields)?),
             Kind::SharedImport => Request::SharedImport(fields_of(name, fields)?),

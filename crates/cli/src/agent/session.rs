@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 
 use crate::agent::answer;
 use crate::agent::calls::Act;
-use crate::agent::copy::ClientCopy;
+use crate::agent::copy::{ClientCopy, SharedCopy};
 use crate::agent::import::{Import, PendingImport};
 use crate::agent::joining::wait_time;
 use crate::agent::offers::Offers;
@@ -27,7 +27,7 @@ use crate::agent::requester::Interest;
 use crate::agent::resume::{Known, KnownView, Resume};
 use crate::agent::running::{Agent, End};
 use crate::agent::shared::{Attempt, Task};
-use crate::agent::streams::{SharedWatch, Stream, Subscribe};
+use crate::agent::streams::{Stream, Subscribe};
 use crate::agent::waits::{Outcome, Wait};
 use crate::events::Events;
 use crate::lines::{Lines, Writer, wait_for_hang_up};
@@ -280,7 +280,7 @@ impl Session {
             Request::SharedDelete(delete) => self.in_order(id, Task::delete(delete, client))?,
             Request::SharedGet(get) => self.in_order(id, Task::get(get))?,
             Request::SharedList(list) => self.in_order(id, Task::list(list))?,
-            Request::SharedWatch(watch) if watch.copy => self.keep_copy(watch)?,
+            Request::SharedCopy(request) => self.keep_copy(&request)?,
             Request::SharedWatch(watch) => {
                 Outcome::Stream(watch.open(agent, take(&mut self.known))?)
             }
@@ -306,13 +306,12 @@ impl Session {
         Outcome::DONE
     }
 
-    fn keep_copy(&mut self, watch: SharedWatch) -> Result<Outcome, ReplyError> {
+    fn keep_copy(&mut self, request: &SharedCopy) -> Result<Outcome, ReplyError> {
         self.agent.node.ensure_running()?;
         self.stop_following();
-        let prefix = watch.prefix.unwrap_or_default();
-        let copy = Arc::new(ClientCopy::new(prefix, watch.resume, self.writer.clone()));
+        let copy = Arc::new(ClientCopy::new(request, self.writer.clone()));
         self.copy = Arc::downgrade(&copy);
-        Ok(Outcome::Stream(copy.open(&self.agent)))
+        Ok(Outcome::Stream(copy.open()))
     }
 
     fn add_known(&mut self, known: Known) -> Result<Outcome, ReplyError> {
@@ -356,18 +355,21 @@ impl Session {
         if task.is_partial && !self.agent.has_joined() {
             return task.answer(&self.agent).map(Outcome::Partial);
         }
-        if task.is_read() && self.copy.upgrade().is_some_and(|copy| copy.is_resumed) {
-            // Until the join, the client is better off with its copy.
-            self.agent.wait_for_join(Duration::ZERO)?;
+        if let (Some(key), Some(copy)) = (task.read_key(), self.copy.upgrade()) {
+            if copy.is_resumed(key) {
+                // Until the join, the client is better off with its copy.
+                self.agent.wait_for_join(Duration::ZERO)?;
+            }
+            copy.add_family_of(key);
         }
         let copy = self.copy.clone();
-        let flush_copy = move || {
+        let flush_copy = move |agent: &Agent| {
             if let Some(copy) = copy.upgrade() {
-                copy.flush();
+                copy.flush(agent);
             }
         };
         let attempt = task.attempt(&self.agent, &self.order);
-        flush_copy();
+        flush_copy(&self.agent);
         let task = match attempt? {
             Attempt::Done(reply) => return Ok(Outcome::Reply(reply)),
             Attempt::HasToWait(task) => task,
@@ -392,7 +394,7 @@ impl Session {
         let waiting = self.reply_later("wait", id, Some(share), move |agent| {
             let _memory = memory;
             let reply = wait(agent, &requester);
-            flush_copy();
+            flush_copy(agent);
             reply
         });
         waiting.map_err(|problem| ReplyError { not_run: false, ..problem })

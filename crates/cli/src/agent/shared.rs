@@ -185,8 +185,12 @@ impl Task {
         if let Operation::Publish { .. } = self.operation { Lane::Messages } else { Lane::Keys }
     }
 
-    pub fn is_read(&self) -> bool {
-        matches!(self.operation, Operation::Get { .. } | Operation::List { .. })
+    /// The key or prefix that the task reads.
+    pub fn read_key(&self) -> Option<&str> {
+        match &self.operation {
+            Operation::Get { key } | Operation::List { prefix: key } => Some(key),
+            _ => None,
+        }
     }
 
     pub fn awaits_copy(&self) -> bool {

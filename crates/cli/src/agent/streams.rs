@@ -1,9 +1,10 @@
 //! Requests that start a stream of events, changes or messages. A connection has one at a time.
 
 use std::io;
+use std::thread;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, TryRecvError, select_biased};
+use crossbeam_channel::{Receiver, TryRecvError, bounded, select_biased};
 use grapevine::{EventFilter, Topic};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -34,11 +35,9 @@ pub struct Watch {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SharedWatch {
-    pub prefix: Option<String>,
+    prefix: Option<String>,
     #[serde(default)]
-    pub resume: bool,
-    #[serde(default)]
-    pub copy: bool,
+    resume: bool,
 }
 
 #[derive(Deserialize)]
@@ -105,7 +104,8 @@ impl Events {
 
 impl Watch {
     pub fn open(self, agent: &Agent, known: KnownView) -> Result<Stream, ReplyError> {
-        watch(agent, self.resume.then_some(known), wait_until_settled, move |agent| {
+        let is_complete = agent.has_joined() && !agent.is_restoring();
+        watch(agent, self.resume.then_some(known), is_complete, wait_until_settled, move |agent| {
             agent.node.watch(&self.prefix)
         })
     }
@@ -118,7 +118,10 @@ impl SharedWatch {
         let wait = move |agent: &Agent, client: &Requester| {
             client.wait_for_newer_keys(agent, has_earlier_keys)
         };
-        watch(agent, self.resume.then_some(known), wait, move |agent| agent.shared.watch(&prefix))
+        let is_complete = agent.shared.wait_readable(Duration::ZERO).is_ok();
+        watch(agent, self.resume.then_some(known), is_complete, wait, move |agent| {
+            agent.shared.watch(&prefix)
+        })
     }
 }
 
@@ -142,7 +145,7 @@ impl Subscribe {
                 // Nobody knows how many messages were published while the agent was down.
                 writer.write(&line(&EventLine::Missed { count: 0 }))?;
             }
-            write_lines(client, writer, messages.readable(), || {
+            write_lines(client.gone(), writer, messages.readable(), || {
                 messages.try_recv().map(|next| line(&next))
             })
         });
@@ -150,18 +153,24 @@ impl Subscribe {
     }
 }
 
-/// Opens a watch. If it resumes from a `known` view, it calls `wait` first, and then starts with
-/// the differences to that view.
+/// Opens a watch. `wait` returns once the agent's view is complete, unless it already is. A watch
+/// that resumes from a `known` view is silent until then, and starts with the differences.
 fn watch<E: Watched + Send + 'static>(
     agent: &Agent,
     known: Option<KnownView>,
+    is_complete: bool,
     wait: impl FnOnce(&Agent, &Requester) -> bool + Send + 'static,
     start: impl FnOnce(&Agent) -> grapevine::Watch<E> + Send + 'static,
 ) -> Result<Stream, ReplyError> {
     agent.node.ensure_running()?;
     let Some(known) = known else {
         let watch = start(agent);
-        return Ok(Stream::new(move |_, client, writer| write_changes(&watch, client, writer)));
+        return Ok(Stream::new(move |agent, client, writer| {
+            if is_complete || write_while_syncing(&watch, writer, || wait(agent, client))? {
+                write_synced(&watch, client, writer)?;
+            }
+            Ok(())
+        }));
     };
     Ok(Stream::new(move |agent, client, writer| {
         if !wait(agent, client) {
@@ -175,7 +184,7 @@ fn watch<E: Watched + Send + 'static>(
         for text in known.catch_up(&watch) {
             writer.write(&text)?;
         }
-        write_changes(&watch, client, writer)
+        write_synced(&watch, client, writer)
     }))
 }
 
@@ -198,25 +207,58 @@ fn write_events(events: &events::Events, client: &Requester, writer: &Writer) ->
     events.waiting().iter().try_for_each(|event| writer.write(&line(event)))
 }
 
-/// Writes changes until the client is gone or the node has stopped.
-fn write_changes<E: Watched>(
+/// Writes the entries of an incomplete view, and then its changes while `wait` runs. Returns the
+/// result of `wait`.
+fn write_while_syncing<E: Watched>(
+    watch: &grapevine::Watch<E>,
+    writer: &Writer,
+    wait: impl FnOnce() -> bool + Send,
+) -> io::Result<bool> {
+    write_found(watch, writer, "syncing")?;
+    thread::scope(|scope| {
+        let (waiting, done) = bounded(0);
+        let waiter = thread::Builder::new().name("wait".to_owned()).spawn_scoped(scope, || {
+            let _waiting = waiting;
+            wait()
+        })?;
+        write_lines(&done, writer, watch.readable(), || watch.try_recv().map(change_line))?;
+        watch.find_all();
+        Ok(waiter.join().unwrap_or(false))
+    })
+}
+
+/// Completes the initial state, and writes changes until the client is gone or the node stops.
+fn write_synced<E: Watched>(
     watch: &grapevine::Watch<E>,
     client: &Requester,
     writer: &Writer,
 ) -> io::Result<()> {
-    write_lines(client, writer, watch.readable(), || watch.try_recv().map(change_line))
+    write_found(watch, writer, "synced")?;
+    write_lines(client.gone(), writer, watch.readable(), || watch.try_recv().map(change_line))
 }
 
-/// Writes the lines from `next` until the client is gone or there are no more.
+/// Writes the changes that a watch has already found, and an event to mark their end.
+fn write_found<E: Watched>(
+    watch: &grapevine::Watch<E>,
+    writer: &Writer,
+    event: &str,
+) -> io::Result<()> {
+    while let Some(change) = watch.next_found() {
+        writer.write(&change_line(change))?;
+    }
+    writer.write(&line(&serde_json::json!({"event": event})))
+}
+
+/// Writes the lines from `next` until `end` disconnects or there are no more.
 fn write_lines(
-    client: &Requester,
+    end: &Receiver<()>,
     writer: &Writer,
     readable: &Receiver<()>,
     next: impl Fn() -> Result<String, TryRecvError>,
 ) -> io::Result<()> {
     loop {
         select_biased! {
-            recv(client.gone()) -> _ => return Ok(()),
+            recv(end) -> _ => return Ok(()),
             recv(readable) -> _ => match next() {
                 Ok(text) => writer.write(&text)?,
                 Err(TryRecvError::Empty) => {}

@@ -25,6 +25,7 @@ pub struct Link {
     /// The first socket that worked is kept, because another default socket may belong to another
     /// cluster.
     control: Option<PathBuf>,
+    has_connected: bool,
     state: State,
     /// The latest report to the user.
     status: String,
@@ -47,7 +48,14 @@ impl Link {
     pub fn new(control: Option<PathBuf>) -> Result<Link, Failure> {
         let (waker, woken) = UnixStream::pair()?;
         let waker = Waker(Arc::new(waker));
-        Ok(Link { control, state: State::Closed, status: String::new(), waker, woken })
+        Ok(Link {
+            control,
+            has_connected: false,
+            state: State::Closed,
+            status: String::new(),
+            waker,
+            woken,
+        })
     }
 
     /// Connects if that is necessary and due, and lets `start` send its requests. Returns whether
@@ -61,12 +69,19 @@ impl Link {
             State::RetryAt(time) if Instant::now() < time => return Ok(false),
             State::RetryAt(_) | State::Closed => {}
         }
-        let started = Client::connect(self.control()).and_then(|mut client| {
-            self.control = Some(client.path().to_owned());
-            start(&mut client).map(|()| client)
-        });
-        match started {
-            Ok(client) => self.state = State::Open(client),
+        let mut client = match Client::connect(self.control()) {
+            Ok(client) => client,
+            // A restarted agent's socket is private for a moment, before its group gets access.
+            Err(failure @ Failure::Refused(_)) if !self.has_connected => return Err(failure),
+            Err(failure) => {
+                self.retry_after(&failure);
+                return Ok(false);
+            }
+        };
+        self.control = Some(client.path().to_owned());
+        self.has_connected = true;
+        match start(&mut client) {
+            Ok(()) => self.state = State::Open(client),
             Err(failure @ Failure::Refused(_)) => return Err(failure),
             Err(failure) => self.retry_after(&failure),
         }

@@ -330,7 +330,8 @@ fn special_names_of_serde_json_are_ordinary() {
             assert!(agent.run(&["get", key, "--json"]).done().contains(&object));
             let mut line = None;
             until("it is watched", || {
-                line = line_of(&watch).filter(|line| !line.contains("warm-up") && !line.contains("ready"));
+                line = line_of(&watch)
+                    .filter(|line| !line.contains("warm-up") && !line.contains("ready"));
                 line.is_some()
             });
             assert_eq!(line.unwrap(), format!("update           {}  {key} = {object}", agent.peer));

@@ -89,6 +89,40 @@ fn older_values_wait_for_the_latest_writer() {
 }
 
 #[test]
+fn later_write_wins_even_if_a_hung_disk_has_lost_its_record() {
+    for order in [[0, 1], [1, 0]] {
+        let agent = Agent::start(&[]);
+        let mut talk = agent.connect();
+        let old = set(&mut talk, "k");
+        let stamp = old["stamp"].as_u64().unwrap() + 1;
+        let entries = [old, json!({"key": "k", "value": "new", "stamp": stamp})];
+        let agent = restart(agent, &[]);
+        for index in order {
+            agent.connect().done(json!({"do": "restore", "entries": [entries[index]]}));
+        }
+        assert_eq!(value(&mut agent.connect(), "k"), "new");
+    }
+}
+
+#[test]
+fn copy_follows_only_what_was_read_until_that_is_too_much() {
+    let agent = Agent::start(&[]);
+    let mut reader = agent.connect();
+    reader.done(json!({"do": "shared_copy"}));
+    reader.ask(json!({"do": "shared_get", "key": "flags/a/b"}));
+    reader.event(json!({"event": "copied", "prefix": "flags/"}));
+    for key in ["jobs/1", "flags/c"] {
+        agent.connect().done(json!({"do": "shared_set", "key": key, "value": 1}));
+    }
+    assert_eq!(reader.next_event().unwrap()["key"], "flags/c");
+    for family in 0..64 {
+        reader.done(json!({"do": "shared_list", "prefix": format!("{family}/")}));
+    }
+    reader.event(json!({"event": "change", "key": "jobs/1"}));
+    reader.event(json!({"event": "copied", "prefix": ""}));
+}
+
+#[test]
 fn update_is_restored_as_a_whole_or_not_at_all() {
     let agent = Agent::start(&[]);
     let values = json!({"a": 1, "b": "x".repeat(600)});

@@ -37,6 +37,10 @@ impl Published for LogLine {
         let text = format!("dropped {count} log messages, because they were not read");
         LogLine { level: Level::Warn, text }
     }
+
+    fn bytes(&self) -> usize {
+        self.text.len()
+    }
 }
 
 /// Subscribes to the messages that this process logs from now on, up to `level`, and closes any

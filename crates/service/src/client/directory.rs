@@ -98,6 +98,17 @@ impl Published for ServiceEvent {
     fn missed(count: u64) -> Self {
         ServiceEvent::Missed { count }
     }
+
+    fn bytes(&self) -> usize {
+        match self {
+            ServiceEvent::Offered(info)
+            | ServiceEvent::Changed(info)
+            | ServiceEvent::Withdrawn(info) => {
+                info.patterns.iter().map(|it| size_of::<Pattern>() + it.to_string().len()).sum()
+            }
+            ServiceEvent::Missed { .. } | ServiceEvent::Stopped => 0,
+        }
+    }
 }
 
 /// The providers of each action, and the subscribers to their changes.
