@@ -110,16 +110,15 @@
 //!
 //! # 9. Divide work among the members
 //! All members pick the same owner for a key, as long as they agree on who is alive. Select them by
-//! role, so that no work goes to other members, such as an operator's agent.
+//! role, so that no work goes to other members, such as an operator's agent. Each side of a
+//! partition picks its own owners, so start from the `jobs` example if work must not run twice.
 //! ```
 //! use grapevine::{MemberFilter, Node};
 //!
-//! let node = Node::builder().initial("role", "worker").start()?;
+//! let node = Node::builder().initial("role", "cache").start()?;
 //! node.wait_joined(std::time::Duration::from_secs(10))?;
-//! let workers = MemberFilter::alive().with_value("role", "worker");
-//! if node.owners("job/import", 1, &workers) == [node.addr()] {
-//!     println!("this job is mine");
-//! }
+//! let caches = MemberFilter::alive().with_value("role", "cache");
+//! println!("look for user 17 on {:?}", node.owners("user/17", 1, &caches));
 //! # Ok::<(), grapevine::Error>(())
 //! ```
 //!
@@ -204,8 +203,8 @@ pub use error::Error;
 pub use event::{Event, EventFilter, EventKind};
 pub use member::{Member, MemberState, Name, ParsePeerAddrError, PeerAddr};
 pub use node::{
-    Builder, Change, Entry, Extension, Health, Iter, MemberFilter, Node, SetOptions, Update, Watch,
-    WeakNode,
+    Builder, Candidates, Change, Entry, Extension, Health, Iter, MemberFilter, Node, SetOptions,
+    Update, Watch, WeakNode,
 };
 #[cfg(feature = "encryption")]
 pub use node::{KeyFileWatch, KeyUsage, KeyringReader, Security};

@@ -242,19 +242,27 @@ impl Name {
     /// stable across releases.
     #[doc(hidden)]
     pub fn weight(&self, key: &[u8]) -> u64 {
-        let mut hasher = SipHasher13::new();
-        hasher.write(&(key.len() as u64).to_le_bytes());
-        hasher.write(key);
         match &self.0 {
-            Form::Address(peer) => hasher.write(peer.to_string().as_bytes()),
-            Form::Given(text) => hasher.write(text.as_bytes()),
+            Form::Address(peer) => weights_for(key)(&peer.to_string()),
+            Form::Given(text) => weights_for(key)(text),
         }
-        hasher.finish()
     }
 
     /// The name with the address, for logs: `web-1 (10.0.0.7:9000)`.
     pub(crate) fn at(&self, peer: PeerAddr) -> String {
         if self.as_addr().is_some() { peer.to_string() } else { format!("{self} ({peer})") }
+    }
+}
+
+/// Returns [`Name::weight`] as a function of the name, which hashes the key only once.
+pub(crate) fn weights_for(key: &[u8]) -> impl Fn(&str) -> u64 {
+    let mut keyed = SipHasher13::new();
+    keyed.write(&(key.len() as u64).to_le_bytes());
+    keyed.write(key);
+    move |name| {
+        let mut hasher = keyed;
+        hasher.write(name.as_bytes());
+        hasher.finish()
     }
 }
 

@@ -9,14 +9,17 @@
 import asyncio
 import contextlib
 import os
+import time
 
 from fastapi import FastAPI, Request
 
 import grapevine
 
 # Each worker has its own cache. It holds tasks, so that concurrent calls share one query.
-cache: dict[str, asyncio.Task[int]] = {}
+cache: dict[str, tuple[asyncio.Task[int], float]] = {}
 CACHE_SIZE = 10_000
+# In seconds. During an outage, only this limits how stale a price gets.
+MAX_AGE = 60
 
 
 async def query_database(item: str) -> int:
@@ -28,10 +31,11 @@ async def price(call: grapevine.Call) -> dict[str, int]:
     item = call.message["item"]
     if not isinstance(item, str):
         raise grapevine.Error("invalid_item", "the item must be a string")
-    query = cache.get(item)
+    query, expires = cache.get(item, (None, 0))
     has_failed = query and query.done() and query.exception()
-    if not query or has_failed:
-        query = cache[item] = asyncio.create_task(query_database(item))
+    if not query or has_failed or expires < time.monotonic():
+        query = asyncio.create_task(query_database(item))
+        cache[item] = query, time.monotonic() + MAX_AGE
     if len(cache) > CACHE_SIZE:
         del cache[next(iter(cache))]  # the oldest
     # A handler is canceled at its deadline, but other calls still need the query.

@@ -35,6 +35,7 @@ pub use iter::Iter;
 pub use key_file::KeyFileWatch;
 #[cfg(feature = "encryption")]
 pub use keyring::{KeyUsage, KeyringReader, Security};
+pub use owners::Candidates;
 pub use watch::{Change, Watch};
 pub use writing::{SetOptions, Update};
 

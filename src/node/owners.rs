@@ -3,15 +3,22 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::member::{Name, PeerAddr};
+use crate::member::{Name, PeerAddr, weights_for};
 use crate::node::Node;
 use crate::node::filter::MemberFilter;
 use crate::zone::Zone;
 
-/// A member that may own a key.
+/// The members that may own a key, as [`Node::candidates`] found them.
+///
+/// All lookups use the same view, and none of them takes the node's lock. The snapshot never
+/// changes, so take a new one when the membership does.
+#[derive(Clone, Debug)]
+pub struct Candidates(Vec<Candidate>);
+
+#[derive(Clone, Debug)]
 struct Candidate {
     peer: PeerAddr,
-    name: Name,
+    name: String,
     zone: Option<Zone>,
 }
 
@@ -25,17 +32,17 @@ impl Node {
     /// The result depends on member names, so a member that comes back under the same name at a new
     /// address gets its keys back.
     ///
-    /// This is not a lock: nodes may disagree for a few seconds after a membership change.
+    /// This is not a lock: nodes may disagree for a few seconds after a membership change, and each
+    /// side of a partition assigns all keys. To run jobs, start from the `jobs` example. For many
+    /// lookups, use [`Node::candidates`].
     ///
     /// ```
     /// use grapevine::{MemberFilter, Node};
     ///
-    /// let node = Node::builder().initial("role", "worker").start()?;
+    /// let node = Node::builder().initial("role", "cache").start()?;
     /// node.wait_joined(std::time::Duration::from_secs(10))?;
-    /// let workers = MemberFilter::alive().with_value("role", "worker");
-    /// if node.owners("job/import", 1, &workers) == [node.addr()] {
-    ///     println!("it is my job");
-    /// }
+    /// let caches = MemberFilter::alive().with_value("role", "cache");
+    /// println!("look for user 17 on {:?}", node.owners("user/17", 1, &caches));
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn owners(
@@ -44,8 +51,7 @@ impl Node {
         count: usize,
         filter: &MemberFilter,
     ) -> Vec<PeerAddr> {
-        let ranked = self.ranked_for(key.as_ref(), filter);
-        ranked.iter().take(count).map(|candidate| candidate.peer).collect()
+        self.candidates(filter).owners(key, count)
     }
 
     /// Like [`Node::owners`], but spreads the result over [zones](crate::config::Config::zone): no
@@ -71,33 +77,85 @@ impl Node {
         count: usize,
         filter: &MemberFilter,
     ) -> Vec<PeerAddr> {
-        // Round n holds the n-th member of each zone.
-        let mut rounds: Vec<Vec<PeerAddr>> = Vec::new();
-        let mut next_rounds = BTreeMap::new();
-        for Candidate { peer, zone, .. } in self.ranked_for(key.as_ref(), filter) {
-            let round = next_rounds.entry(zone).or_insert(0);
-            if *round == rounds.len() {
-                rounds.push(Vec::new());
-            }
-            rounds[*round].push(peer);
-            *round += 1;
-        }
-        rounds.into_iter().flatten().take(count).collect()
+        self.candidates(filter).spread_owners(key, count)
     }
 
-    /// The candidates in descending order of their weight for the key.
-    fn ranked_for(&self, key: &[u8], filter: &MemberFilter) -> Vec<Candidate> {
+    /// Takes a snapshot of the live members that match `filter`, for looking up many owners.
+    ///
+    /// ```
+    /// use grapevine::{MemberFilter, Node};
+    ///
+    /// let node = Node::builder().initial("role", "cache").start()?;
+    /// node.wait_joined(std::time::Duration::from_secs(10))?;
+    /// let caches = node.candidates(&MemberFilter::alive().with_value("role", "cache"));
+    /// for key in ["user/17", "user/18"] {
+    ///     println!("{key} is on {:?}, one of {} members", caches.owners(key, 1), caches.len());
+    /// }
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    pub fn candidates(&self, filter: &MemberFilter) -> Candidates {
         self.warn_if_joining();
         let mut candidates = Vec::new();
         self.inner.backend.read_in_turn(|core, now| {
             let members = core.members();
             for peer in members.listed_alive().filter(|peer| filter.selects(core, now, *peer)) {
-                let zone = members.zone(peer).copied();
-                candidates.push(Candidate { peer, name: members.name(peer), zone });
+                candidates.push((peer, members.name(peer), members.zone(peer).copied()));
             }
         });
-        candidates
-            .sort_by_cached_key(|candidate| (Reverse(candidate.name.weight(key)), candidate.peer));
-        candidates
+        candidates.sort_unstable_by_key(|(peer, ..)| *peer);
+        let named =
+            |(peer, name, zone): (_, Name, _)| Candidate { peer, name: name.to_string(), zone };
+        Candidates(candidates.into_iter().map(named).collect())
+    }
+}
+
+impl Candidates {
+    /// Returns the number of members.
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns `true` if no member matched the filter.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the members' addresses, in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = PeerAddr> + '_ {
+        self.0.iter().map(|candidate| candidate.peer)
+    }
+
+    /// Returns what [`Node::owners`] would have when the snapshot was taken.
+    pub fn owners(&self, key: impl AsRef<[u8]>, count: usize) -> Vec<PeerAddr> {
+        self.best(key.as_ref(), count).iter().map(|candidate| candidate.peer).collect()
+    }
+
+    /// Returns what [`Node::spread_owners`] would have when the snapshot was taken.
+    pub fn spread_owners(&self, key: impl AsRef<[u8]>, count: usize) -> Vec<PeerAddr> {
+        // Round n holds the n-th member of each zone.
+        let mut rounds: Vec<Vec<PeerAddr>> = Vec::new();
+        let mut next_rounds = BTreeMap::new();
+        for Candidate { peer, zone, .. } in self.best(key.as_ref(), usize::MAX) {
+            let round = next_rounds.entry(zone).or_insert(0);
+            if *round == rounds.len() {
+                rounds.push(Vec::new());
+            }
+            rounds[*round].push(*peer);
+            *round += 1;
+        }
+        rounds.into_iter().flatten().take(count).collect()
+    }
+
+    /// The `count` candidates with the highest weights for the key, in descending order.
+    fn best(&self, key: &[u8], count: usize) -> Vec<&Candidate> {
+        let weight = weights_for(key);
+        let mut ranks: Vec<_> =
+            self.0.iter().map(|it| Reverse(weight(&it.name))).zip(0..).collect();
+        if count < ranks.len() {
+            ranks.select_nth_unstable(count);
+            ranks.truncate(count);
+        }
+        ranks.sort_unstable();
+        ranks.into_iter().map(|(_, index)| &self.0[index]).collect()
     }
 }

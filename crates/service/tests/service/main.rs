@@ -13,6 +13,7 @@ mod addresses;
 mod bad_lines;
 mod bad_providers;
 mod boundaries;
+mod cache;
 mod calling;
 mod choosing;
 mod context;

@@ -7,6 +7,7 @@ extern crate grapevine_watchdog;
 
 mod cases;
 mod detection;
+mod examples;
 mod membership;
 mod model;
 mod random_runs;

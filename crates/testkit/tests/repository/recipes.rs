@@ -3,11 +3,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
-use std::thread;
-use std::time::{Duration, Instant};
-
-include!("../../../../examples/recipes/cache.rs");
 
 #[test]
 fn docs_show_the_recipes_that_are_tested() {
@@ -28,29 +23,4 @@ fn docs_show_the_tokio_program_that_is_tested() {
     let program = fs::read_to_string(root.join("examples/tokio/src/main.rs")).unwrap();
     let code = &program[program.find("use std").unwrap()..];
     assert!(docs.contains(code), "docs/guide/RECIPES.md differs from examples/tokio");
-}
-
-#[test]
-fn cache_follows_invalidations_after_one_that_is_not_a_string() {
-    let node = Node::builder().start().unwrap();
-    let cache = Arc::new(Mutex::new(HashMap::new()));
-    let follower = thread::spawn({
-        let node = node.clone();
-        let cache = cache.clone();
-        move || follow(&node, &cache)
-    });
-    // Keep publishing, because the follower may not have subscribed yet.
-    let is_dropped_by = |key: &str, publish: &dyn Fn() -> Result<(), Error>| {
-        cache.lock().unwrap().insert(key.to_owned(), Vec::new());
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while cache.lock().unwrap().contains_key(key) {
-            assert!(Instant::now() < deadline, "{key} is still cached");
-            publish().unwrap();
-            thread::sleep(Duration::from_millis(10));
-        }
-    };
-    is_dropped_by("42", &|| Topic::new(&node, "invalidations")?.publish(&42));
-    is_dropped_by("user-7", &|| invalidate(&node, "user-7"));
-    node.stop();
-    follower.join().unwrap().unwrap();
 }
