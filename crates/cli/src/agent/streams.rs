@@ -217,7 +217,7 @@ fn write_while_syncing<E: Watched>(
     write_found(watch, writer, "syncing")?;
     thread::scope(|scope| {
         let (waiting, done) = bounded(0);
-        let waiter = thread::Builder::new().name("wait".to_owned()).spawn_scoped(scope, || {
+        let waiter = thread::Builder::new().name("syncing".to_owned()).spawn_scoped(scope, || {
             let _waiting = waiting;
             wait()
         })?;

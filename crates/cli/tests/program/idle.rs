@@ -48,6 +48,7 @@ fn send(agent: &Agent, request: &Value) -> UnixStream {
 /// Opens every kind of stream, and sends these requests, which have to wait.
 fn check_idle(agent: &Agent, held: &[Value]) {
     let mut clients = vec![send(agent, &json!({"do": "serve", "pattern": "cmd:idle"}))];
+    clients.push(send(agent, &json!({"do": "shared_copy", "prefixes": ["a/", "b/"]})));
     for resume in [false, true] {
         for name in ["events", "watch", "shared_watch"] {
             clients.push(send(agent, &json!({"do": name, "prefix": "", "resume": resume})));

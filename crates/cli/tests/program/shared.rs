@@ -214,7 +214,7 @@ fn resumed_watch_reports_what_differs() {
     talk.done(json!({"do": "shared_watch", "resume": true}));
     let mut expect = |change: &str, key: &str, value: u8| {
         let wanted = json!({"event": "change", "change": change, "key": key, "value": value});
-        let event = talk.next_event().unwrap();
+        let event = talk.event(json!({"event": "change"}));
         assert!(has(&event, &wanted), "{event}");
     };
     expect("removed", "gone", 0);

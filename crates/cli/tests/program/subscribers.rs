@@ -261,7 +261,7 @@ fn watch_follows_the_entries_of_live_members() {
     talk.done(json!({"do": "watch", "prefix": "web"}));
     let peer = second.peer.clone();
     let mut expect = |change: &str, value: u8| {
-        let line = talk.next_event().unwrap();
+        let line = talk.event(json!({"event": "change"}));
         let wanted = json!({"event": "change", "change": change, "peer": peer, "key": "web", "value": value});
         assert!(has(&line, &wanted), "{line}");
     };

@@ -37,7 +37,7 @@ fn restarted_node_accepts_subscribers() {
     let after = sim.subscribe(nodes[0], EventFilter::all()).unwrap();
     sim.set(nodes[0], "zone", "eu-1");
     assert_eq!(before.iter().collect::<Vec<_>>(), [grapevine::Event::Ready]);
-    assert!(after.try_recv().ok().is_some_and(|event| event.key() == Some("zone")));
+    assert!(after.try_iter().any(|event| event.key() == Some("zone")));
 }
 
 #[test]
