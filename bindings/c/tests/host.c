@@ -86,9 +86,18 @@ static void *waits(void *way) {
     return NULL;
 }
 
+/* Returns a subscription that has nothing more to report. */
+static gv_events *quiet_events(void) {
+    gv_events *quiet = gv_subscribe(node, "none");
+    gv_event *event = gv_next_event(quiet, 0);
+    CHECK(event && event->kind == GV_READY);
+    gv_free(event);
+    return quiet;
+}
+
 static void waiting_threads_are_cancelled(void) {
     node = START(LISTEN);
-    events = gv_subscribe(node, "none");
+    events = quiet_events();
     calls = gv_offer(node, "cmd:wait");
     CHECK(gv_offer(node, "cmd:slow"));
     int ways[] = {0, 1, 2, 3, 4, 5, 6, 7};
@@ -116,7 +125,7 @@ static void handled_signals_end_waits(void) {
     CHECK(gv_offer(node, "cmd:slow") && signal(SIGTERM, ignore) != SIG_ERR);
     CHECK(timer_create(CLOCK_MONOTONIC, &event, &timer) == 0 && timer_settime(timer, 0, &often, NULL) == 0);
 #define INTERRUPTED(failed) CHECK((failed) && fails_with("interrupted"))
-    INTERRUPTED(!gv_next_event(gv_subscribe(node, "none"), -1));
+    INTERRUPTED(!gv_next_event(quiet_events(), -1));
     INTERRUPTED(!gv_next_call(gv_offer(node, "cmd:wait"), -1));
     INTERRUPTED(!gv_next_change(gv_watch(node, "none"), -1));
     INTERRUPTED(!gv_next_change(gv_shared_watch(node, "none"), LONG));

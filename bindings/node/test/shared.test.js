@@ -3,7 +3,7 @@
 
 const assert = require('node:assert/strict')
 const { once } = require('node:events')
-const { mkdirSync } = require('node:fs')
+const { mkdirSync, rmSync } = require('node:fs')
 const { createServer } = require('node:net')
 const { join } = require('node:path')
 const { createInterface } = require('node:readline')
@@ -65,6 +65,7 @@ describe('shared keys and topics', { concurrency: 4 }, () => {
     const second = await start(t, settings)
     assert.equal(await second.shared.get('k'), 1)
     mkdirSync(join(settings.data_dir, 'shared-keys.new'))
+    rmSync(join(settings.data_dir, 'shared-keys')) // or the write would be appended
     await assert.rejects(second.shared.set('k', 2, CONFIRMED), { code: 'not_saved' })
     await assert.rejects(second.leave(), { code: 'not_saved' })
   })

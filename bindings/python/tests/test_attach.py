@@ -49,7 +49,7 @@ def test_everything_goes_on_after_a_restart(agent, other, end):
         node.serve("cmd:echo", lambda call: ["echo"])
         watch, events = node.watch("k/"), node.subscribe(prefix="none")
         assert [watch.next(LONG)[0] for _ in range(3)] == ["added"] * 3
-        assert events.next(LONG).kind == "peer_alive"
+        assert [events.next(LONG).kind for _ in range(2)] == ["peer_alive", "ready"]
         agent.process.send_signal(end)
         agent.process.wait(LONG)
         other.update({"k/changed": 2, "k/new": 1}, delete=["k/gone"])
@@ -89,6 +89,7 @@ def test_streams_take_no_snapshot_of_a_restarted_agent_until_it_has_joined(agent
         assert node.wait_joined(LONG)
         watch, events = node.watch("k/"), node.subscribe(prefix="none")
         assert watch.next(LONG)[0] == "added" and events.next(LONG).kind == "peer_alive"
+        assert events.next(LONG).kind == "ready"
         agent.crash()
         # At a new address, so that the other member cannot find the agent either.
         agent.bind, agent.seed = free_address(), "127.0.0.1:1"
@@ -359,4 +360,4 @@ def test_gunicorn_is_reloaded_under_load(agent, other, preload):
             done.set()
             server.terminate()
     assert [member.name for member in other.members()] == ["other", "subject"]
-    assert {event.kind for event in iter(events.next, None)} <= {"new_peer", "peer_alive"}
+    assert {event.kind for event in iter(events.next, None)} <= {"ready", "new_peer", "peer_alive"}

@@ -103,7 +103,8 @@ def test_watch_and_events(node, other):
         assert (change, entry.name, entry.value) == (kind, "other", value)
     other.leave(LONG)
     assert watch.next(LONG)[0] == "removed"
-    seen = [events.next(LONG) for _ in range(4)]
+    seen = [events.next(LONG) for _ in range(5)]
+    assert seen.pop(1).kind == "ready"
     assert [event.kind for event in seen] == ["peer_alive", "update", "update", "peer_left"]
     assert (seen[2].key, seen[2].value, seen[2].name) == ("k", 2, "other")
 

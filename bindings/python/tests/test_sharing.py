@@ -61,6 +61,7 @@ def test_data_dir_keeps_shared_keys_and_reports_failures(tmp_path):
         assert node.shared.get("k") == 1
         node.shared.set("k", 1, wait=True, timeout=LONG)
         (tmp_path / "shared-keys.new").mkdir()
+        (tmp_path / "shared-keys").unlink()  # or the write would be appended
         assert code_of(node.shared.set, "k", 2, wait=True, timeout=LONG) == "not_saved"
         assert code_of(node.leave) == "not_saved"
 

@@ -10,7 +10,8 @@ from grapevine import Node, attach
 
 
 def test_watch_begins_with_all_entries(node):
-    node.update({f"k/{number}": number for number in range(3000)})
+    for number in range(3000):
+        node[f"k/{number}"] = number
     assert len(list(iter(node.watch("k/").next, None))) == 3000
     watch = node.watch("k/")
     assert len(watch.initial()) == 3000 and watch.next() is None
