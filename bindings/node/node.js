@@ -83,6 +83,8 @@ class Node extends EventEmitter {
   #streams = new Set()
   // The stream that feeds the listeners, while there are any.
   #events
+  // The `ready` event, once that stream has delivered it.
+  #ready
   #leaving
   #isDrained = false
   #publishing = new Slots(MAX_PUBLISHING)
@@ -142,7 +144,7 @@ class Node extends EventEmitter {
     try {
       await node.#link.connected(deadline)
     } catch (error) {
-      if (node.#canDoWithout(error)) return node
+      if (node.#canDoWithout(error) && error.details?.cause !== 'EACCES') return node
       await node.#link.close()
       throw error
     }
@@ -459,6 +461,7 @@ class Node extends EventEmitter {
       this.prototype[name] = function (...args) {
         if (adding.includes(name)) checkEventName(args[0])
         EventEmitter.prototype[name].apply(this, args)
+        if (adding.includes(name) && args[0] === 'ready') this.#repeatReady(args[1])
         // A loop around `once` adds its next listener a moment later, and keeps the subscription.
         if (adding.includes(name)) this.#updateSubscription()
         else setImmediate(() => this.#updateSubscription())
@@ -467,11 +470,19 @@ class Node extends EventEmitter {
     }
   }
 
+  /** Tells a listener that was added too late. */
+  #repeatReady(listener) {
+    const event = this.#ready
+    const isListening = () => this.rawListeners('ready').includes(listener)
+    if (event) process.nextTick(() => isListening() && listener.call(this, event))
+  }
+
   #updateSubscription() {
     const isAgentEvent = (name) => typeof name === 'string' && !LOCAL_EVENTS.has(name)
     if (!this.eventNames().some(isAgentEvent)) {
       this.#events?.return()
       this.#events = undefined
+      this.#ready = undefined
     } else if (!this.#events && !this.#isDrained) {
       this.#events = this.subscribe()
       runFor(undefined, () => this.#emitAll(this.#events))
@@ -480,7 +491,10 @@ class Node extends EventEmitter {
 
   async #emitAll(events) {
     try {
-      for await (const event of events) this.#emit(event.event, event)
+      for await (const event of events) {
+        if (event.event === 'ready') this.#ready = event
+        this.#emit(event.event, event)
+      }
     } catch (error) {
       // If a spawned agent has exited, `close` reports that.
       if (this.#isAttached || !TEMPORARY.includes(error.code)) this.#emit('error', error)

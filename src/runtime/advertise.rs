@@ -42,9 +42,7 @@ pub(crate) fn address(
     }
     if addr.ip().is_unspecified() && bound.ip().is_unspecified() {
         let chooser = Chooser::start(config, bound, addr.port(), remembered)?;
-        let addr = chooser.addr;
-        let may_change = chooser.has_seeds();
-        return Ok((addr, may_change.then_some(chooser)));
+        return Ok((chooser.addr, Some(chooser)));
     }
     if config.interface.is_some() {
         let problem = "it only applies when binding to all addresses; set `bind` to 0.0.0.0 or \
@@ -60,7 +58,8 @@ impl Shared {
     pub(super) fn review_address(self: &Arc<Self>) {
         let Some(chooser) = &self.chooser else { return };
         let chooser = chooser.lock();
-        if sync::now() - chooser.chosen_at >= MIN_CHOICE_GAP {
+        // Without seeds, nothing tells which address is better, until the application calls `join`.
+        if chooser.has_seeds() && sync::now() - chooser.chosen_at >= MIN_CHOICE_GAP {
             self.choose_address(chooser);
         }
     }

@@ -3,6 +3,7 @@
 
 const assert = require('node:assert/strict')
 const { execFile } = require('node:child_process')
+const { once } = require('node:events')
 const { join } = require('node:path')
 const { test } = require('node:test')
 const { PROGRAM, TIMEOUT_MS } = require('./support')
@@ -71,6 +72,12 @@ test("a watch's initial state waits for the join", async (t) => {
   await other.shared.set('k', 2)
   assert.equal((await watch.next()).value.value, 2)
   assert.deepEqual(await node.watch('none/').initial(), [])
+})
+
+test('a listener that is added late still gets ready', async (t) => {
+  const node = await start(t)
+  node.on('peer_failed', () => {})
+  for (let n = 0; n < 2; n++) await once(node, 'ready', { signal: AbortSignal.timeout(TIMEOUT_MS) })
 })
 
 test('a stream that the agent has no room for fails', async (t) => {

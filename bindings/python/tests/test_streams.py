@@ -53,3 +53,15 @@ def test_too_many_streams_are_an_error(agent):
     resource.setrlimit(resource.RLIMIT_NOFILE, (4096, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
     with attach(agent.control, LONG) as node:
         assert code_of(lambda: [node.watch() for _ in range(700)]) == "too_many_connections"
+
+
+def test_missing_access_is_an_error_even_if_the_agent_is_optional(agent, program):
+    attach(agent.control, LONG).close()
+    source = """
+    import grapevine, os, sys
+    os.chmod(sys.argv[1], 0)
+    if os.geteuid() == 0: os.setuid(65534)
+    try: grapevine.attach(sys.argv[1], required=False)
+    except grapevine.Error as error: print(error)
+    """
+    assert "--control-group" in program(source, agent.control).communicate(timeout=LONG)[0]

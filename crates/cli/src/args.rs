@@ -266,7 +266,7 @@ pub enum Command {
     /// through its own seeds, use `grapevine wait-joined`.
     Join {
         /// The address of any member, as HOST or HOST:PORT.
-        #[arg(value_name = "SEED", required = true)]
+        #[arg(value_name = "SEED", required = true, value_delimiter = ',')]
         seeds: Vec<String>,
         /// How long to wait, up to 1h.
         #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "10s")]

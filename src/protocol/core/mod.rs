@@ -486,7 +486,7 @@ impl Core {
         let cx = &mut self.cx;
         let was_first_contact = self.joiner.answered(cx, id, &Answer::Member(sender.peer));
         if was_first_contact {
-            self.joiner.borrow_seed(sender.peer, seed);
+            self.joiner.borrow_seed(cx.me(), sender.peer, seed);
             self.anti_entropy.introduce(cx, &sender.path);
             return Ok(());
         }

@@ -239,7 +239,7 @@ impl Joiner {
     /// The text for the next run to [recall](Joiner::recall).
     pub(super) fn remembered(&mut self, members: &Members) -> Option<String> {
         let remembered = self.remembered.as_mut()?;
-        remembered.refresh(members);
+        remembered.refresh(members, self.sponsors.latest_seed());
         Some(remembered.to_text())
     }
 
@@ -390,11 +390,11 @@ impl Joiner {
         self.contacts.first_seed().or(self.sponsors.latest_seed()).unwrap_or(Retry::NO_SEED)
     }
 
-    /// Keeps the seed in a peer's answer, if the application has asked to join that peer.
-    pub(super) fn borrow_seed(&mut self, peer: PeerAddr, seed: u32) {
+    /// Keeps the seed in a peer's answer, if this node has none or was asked to join that peer.
+    pub(super) fn borrow_seed(&mut self, me: PeerAddr, peer: PeerAddr, seed: u32) {
         let asked = self.requests.iter().flat_map(|request| &request.join.seeds);
-        if seed != Retry::NO_SEED && asked.flat_map(Seed::members).any(|it| it == peer) {
-            self.sponsors.add(peer, seed);
+        if self.initial.seeds.is_empty() || asked.flat_map(Seed::members).any(|it| it == peer) {
+            self.sponsors.answered(me, peer, seed);
         }
     }
 
@@ -593,7 +593,7 @@ impl Joiner {
         self.silent = silent;
         self.newcomers.retain(|peer| cx.members.is_alive(*peer));
         if let Some(remembered) = &mut self.remembered {
-            remembered.refresh(&cx.members);
+            remembered.refresh(&cx.members, self.sponsors.latest_seed());
         }
         self.look_for_members(cx);
         self.warn(cx);
@@ -660,6 +660,7 @@ impl Joiner {
                 self.contact_seed(cx, index);
             }
         }
+        self.sponsors.ask_if_needed(cx, &mut self.contacts);
         if is_searcher {
             self.look_for_peers_without_seeds(cx);
             self.sponsors.look_for_cluster(cx, &mut self.contacts);

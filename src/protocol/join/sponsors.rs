@@ -6,16 +6,20 @@
 
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
-use crate::protocol::join::contacts::Contacts;
+use crate::protocol::join::contacts::{Contacts, as_seed};
+use crate::protocol::wire::Retry;
 
 /// How many different seeds a node borrows.
 const MAX_SPONSORS: usize = 8;
 /// How many of the latest peers to fail, and to leave, it looks for.
 const MAX_SOUGHT: usize = 8;
 
-/// Latest first.
 #[derive(Debug, Default)]
-pub(super) struct Sponsors(Vec<Sponsor>);
+pub(super) struct Sponsors {
+    /// Latest first.
+    list: Vec<Sponsor>,
+    has_answer: bool,
+}
 
 #[derive(Debug)]
 struct Sponsor {
@@ -25,20 +29,33 @@ struct Sponsor {
 }
 
 impl Sponsors {
-    pub(super) fn add(&mut self, peer: PeerAddr, seed: u32) {
-        self.0.retain(|sponsor| sponsor.seed != seed);
-        self.0.insert(0, Sponsor { peer, seed });
-        self.0.truncate(MAX_SPONSORS);
+    /// Asks a peer for a seed. After a restart, this node is found rather than joined, so nobody
+    /// has lent it one.
+    pub(super) fn ask_if_needed(&self, cx: &mut Context, contacts: &mut Contacts) {
+        let is_needed = cx.config.seeds.is_empty() && !self.has_answer;
+        if is_needed && let Some(&peer) = cx.members.alive().last() {
+            contacts.try_old_address(cx, peer.socket_addr());
+        }
+    }
+
+    pub(super) fn answered(&mut self, me: PeerAddr, peer: PeerAddr, seed: u32) {
+        self.has_answer = true;
+        if seed == Retry::NO_SEED || seed == as_seed(me) {
+            return;
+        }
+        self.list.retain(|sponsor| sponsor.seed != seed);
+        self.list.insert(0, Sponsor { peer, seed });
+        self.list.truncate(MAX_SPONSORS);
     }
 
     pub(super) fn latest_seed(&self) -> Option<u32> {
-        self.0.first().map(|sponsor| sponsor.seed)
+        self.list.first().map(|sponsor| sponsor.seed)
     }
 
     /// While a sponsor is gone, contacts one of the peers that have departed. That ends when they
     /// are forgotten.
     pub(super) fn look_for_cluster(&self, cx: &mut Context, contacts: &mut Contacts) {
-        let Some(sponsor) = cx.rng.choice(&self.0) else { return };
+        let Some(sponsor) = cx.rng.choice(&self.list) else { return };
         if cx.members.is_alive(sponsor.peer) {
             return;
         }

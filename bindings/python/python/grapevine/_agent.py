@@ -23,7 +23,7 @@ from . import _native
 from ._copy import Copy
 from ._forks import check_thread_is_safe, is_before_uwsgi_fork, not_for_children, notice_fork
 from ._forks import warn_if_threads_stall
-from ._link import LINE_BYTES, RETRY, Connection, Link, Request, ended, fields
+from ._link import LINE_BYTES, RETRY, Connection, Link, Request, check_access, ended, fields
 from ._outages import MainLink
 from ._types import Entry, Error, entry_of, log, milliseconds, reported
 from ._values import dumps
@@ -438,6 +438,7 @@ class Agent:
         notice_fork()
         warn_if_threads_stall()
         self._control = os.path.abspath(control or _native.default_control())
+        check_access(self._control)
         self._is_searching = not control
         self.timeout = milliseconds(timeout) / 1000
         self.is_required = is_required

@@ -47,6 +47,15 @@ def fields(do: str, raw: dict[str, str | None] | None = None, **plain: Any) -> s
     return ",".join(f'"{name}":{it}' for name, it in pairs.items())
 
 
+def check_access(path: str) -> None:
+    """Fails if this user may not use the agent, which unlike an outage won't pass."""
+    with socket.socket(socket.AF_UNIX) as probe, contextlib.suppress(OSError):
+        probe.setblocking(False)
+        if probe.connect_ex(path) == errno.EACCES:
+            advice = "its user can give your group access with --control-group"
+            raise reported("no_agent", f"no access to the agent at {path}; {advice}", not_run=True)
+
+
 def ended(code: str, not_run: bool = True) -> Error:
     why = "belongs to the parent process" if code == "forked" else "was closed"
     return reported(code, f"this object {why} and can no longer be used here", not_run=not_run)
@@ -144,7 +153,6 @@ class Link:
         self._on_note = on_note
         self._on_refusal = on_refusal
         self._last_refusal = ""
-        self._has_connected = False
         self._ended: str | None = None
         # Since when there has been no connection, or no reply to a prompt request.
         self._silent_since: float | None = time.monotonic()
@@ -263,12 +271,7 @@ class Link:
             connection = Connection(self._locate())
         except OSError as error:
             self._problem = error.strerror or str(error)
-            # A restarted agent's socket is private for a moment, before its group gets access.
-            if error.errno == errno.EACCES and not self._has_connected:
-                advice = "its user can give your group access with --control-group"
-                self._refuse_all("no_agent", f"{self._locate()}: {self._problem}; {advice}")
             return
-        self._has_connected = True
         self.connection = connection
         self._problem = "it is not responding"
         connection.notes.extend(self._greet())

@@ -265,6 +265,9 @@ impl Agent {
         if let Some(log) = &self.write_log {
             log.report_skipped();
         }
+        if let Some(http) = &self.http {
+            http.close();
+        }
         self.service.close();
         self.kill_commands();
         drop(self.writing.lock().unwrap_or_else(PoisonError::into_inner).take());

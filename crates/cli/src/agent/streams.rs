@@ -217,10 +217,11 @@ fn write_while_syncing<E: Watched>(
     write_found(watch, writer, "syncing")?;
     thread::scope(|scope| {
         let (waiting, done) = bounded(0);
-        let waiter = thread::Builder::new().name("syncing".to_owned()).spawn_scoped(scope, || {
-            let _waiting = waiting;
-            wait()
-        })?;
+        let waiter =
+            thread::Builder::new().name("syncing".to_owned()).spawn_scoped(scope, || {
+                let _waiting = waiting;
+                wait()
+            })?;
         write_lines(&done, writer, watch.readable(), || watch.try_recv().map(change_line))?;
         watch.find_all();
         Ok(waiter.join().unwrap_or(false))

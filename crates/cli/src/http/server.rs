@@ -33,8 +33,9 @@ const SECURITY_HEADERS: &str = "Content-Security-Policy: default-src 'self'; img
     X-Content-Type-Options: nosniff\r\nReferrer-Policy: no-referrer\r\n\
     Cache-Control: no-store\r\n";
 
-/// Serves metrics, health and the web page until the process exits.
+/// Serves metrics, health and the web page until it is closed.
 pub struct HttpServer {
+    listener: Arc<TcpListener>,
     bound: SocketAddr,
 }
 
@@ -48,9 +49,16 @@ impl HttpServer {
         let listener = TcpListener::bind(addr).map_err(|cause| Error::Bind { addr, cause })?;
         let bound = listener.local_addr().map_err(|cause| Error::Bind { addr, cause })?;
         let pages = Arc::new(Pages::new(service).map_err(Error::Thread)?);
-        spawn("http", move || accept(&listener, &pages, token_file.map(Arc::from)))
+        let listener = Arc::new(listener);
+        let accepting = listener.clone();
+        spawn("http", move || accept(&accepting, &pages, token_file.map(Arc::from)))
             .map_err(Error::Thread)?;
-        Ok(HttpServer { bound })
+        Ok(HttpServer { listener, bound })
+    }
+
+    /// Frees the port. The exit would do that only after `grapevine leave` has returned.
+    pub fn close(&self) {
+        hang_up(&*self.listener);
     }
 
     pub fn local_addr(&self) -> SocketAddr {

@@ -49,6 +49,33 @@ fn member_that_was_joined_by_hand_ignores_another_cluster_at_the_same_addresses(
     });
 }
 
+#[test]
+fn member_that_was_joined_by_hand_survives_its_own_restart_too() {
+    for has_disk in [false, true] {
+        each_seed(|sim| {
+            let start_seed = || sim.start(at(0).cluster("shop").seed(addr(0))).unwrap();
+            let start_guest = || {
+                let builder = at(1).cluster("shop");
+                sim.start(if has_disk { builder.data_dir("guest") } else { builder }).unwrap()
+            };
+            let seed = start_seed();
+            let mut guest = start_guest();
+            guest.join([addr(0)], secs(10)).unwrap();
+            sim.run_for(secs(5));
+            guest.leave(secs(5)).unwrap();
+            if has_disk {
+                seed.stop();
+            }
+            guest = start_guest();
+            sim.run_for(secs(5));
+            seed.stop();
+            sim.run_for(secs(20));
+            let _seed = start_seed();
+            assert!(sim.run_until(secs(10), || live_peers(&guest).len() == 1));
+        });
+    }
+}
+
 fn outlive_cluster(sim: &Sim, sponsor: u8, end: fn(&Node)) -> Node {
     let nodes = cluster(sim, 2);
     let guest = sim.start(Node::builder()).unwrap();
