@@ -4,9 +4,9 @@
 //! counted (a G-Counter; Shapiro et al., "A comprehensive study of CRDTs", 2011, section 3.1.1).
 //! It promises that:
 //!
-//! - a rolling restart loses no count, and a crash at most its last second, unless the process was
-//!   cut off from its peers;
-//! - a process uses one key per 32 clients, and the keys expire soon after their window.
+//! - a rolling restart loses no count, and a crash at most its last second, as long as the network
+//!   keeps up. If a process can't hand over its counts, it exits with an error;
+//! - each process that has run in a window uses one key per 32 clients, until soon after its end.
 //!
 //! **The limit isn't exact.** A client can exceed it by what it sends to other members within about
 //! a second, and each side of a partition grants the rest of it. The hosts' clocks must agree on
@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, io, thread};
 
-use grapevine::{Error, Node, SetOptions, SharedKeys};
+use grapevine::{Change, Error, Key, Node, SetOptions, SharedEntry, SharedKeys, Watch};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 pub const TICK: Duration = Duration::from_millis(250);
@@ -46,6 +46,8 @@ pub struct Usage {
     limit: u64,
     window_secs: u64,
     window: Window,
+    /// Follows the keys of the current window.
+    watch: Option<Watch<SharedEntry>>,
 }
 
 #[derive(Default)]
@@ -55,6 +57,7 @@ struct Window {
     pages: Vec<Page>,
     page_of: HashMap<String, usize>,
     changed_pages: BTreeSet<usize>,
+    pages_of_others: HashMap<Key, Page>,
     counted_by_others: HashMap<String, u64>,
 }
 
@@ -64,7 +67,8 @@ impl Usage {
         node.wait_joined(Duration::from_secs(60))?;
         let shared = SharedKeys::new(node)?;
         let writer = format!("{}-{}", node.addr(), node.generation());
-        let mut usage = Usage { shared, writer, limit, window_secs, window: Window::default() };
+        let mut usage =
+            Usage { shared, writer, limit, window_secs, window: Window::default(), watch: None };
         usage.tick(now)?;
         Ok(usage)
     }
@@ -100,17 +104,15 @@ impl Usage {
         // A clock that steps back must not start a window again, and overwrite its counts.
         if end > self.window.end {
             self.window = Window { end, ..Window::default() };
+            self.watch = Some(self.shared.watch(&format!("usage/{end}/")));
         }
         let window = &mut self.window;
-        let prefix = format!("usage/{}/", window.end);
-        let own_prefix = format!("{prefix}{}/", self.writer);
-
-        window.counted_by_others.clear();
-        for entry in self.shared.list(&prefix).iter().filter(|it| !it.key.starts_with(&own_prefix))
-        {
-            for (client, count) in entry.decode::<Page>().unwrap_or_default() {
-                let sum = window.counted_by_others.entry(client).or_default();
-                *sum = sum.saturating_add(count);
+        let own_prefix = format!("usage/{}/{}/", window.end, self.writer);
+        for change in self.watch.iter().flat_map(Watch::try_iter) {
+            if let Change::Added(entry) | Change::Updated(entry) = change
+                && !entry.key.starts_with(&own_prefix)
+            {
+                window.merge(&entry);
             }
         }
 
@@ -120,6 +122,18 @@ impl Usage {
             window.changed_pages.remove(&page);
         }
         Ok(())
+    }
+}
+
+impl Window {
+    /// Adds what another process has counted on this page since we last saw it.
+    fn merge(&mut self, entry: &SharedEntry) {
+        let known = self.pages_of_others.entry(entry.key.clone()).or_default();
+        for (client, count) in entry.decode::<Page>().unwrap_or_default() {
+            let before = known.insert(client.clone(), count).unwrap_or(0);
+            let sum = self.counted_by_others.entry(client).or_default();
+            *sum = sum.saturating_add(count.saturating_sub(before));
+        }
     }
 }
 
@@ -157,5 +171,5 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Stop taking requests first, here by keeping the lock. Leaving then hands over the last counts.
     let mut usage = std::mem::ManuallyDrop::new(usage.lock().unwrap());
     usage.tick(UNIX_EPOCH.elapsed()?)?;
-    Ok(node.leave(Duration::from_secs(10))?)
+    Ok(node.leave(Duration::from_secs(60))?)
 }

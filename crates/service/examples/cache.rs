@@ -35,6 +35,7 @@ use serde::{Deserialize, Serialize};
 const GET: &str = "role:cache,cmd:get";
 /// How long to wait for the owner before going to the database. Allow for your slowest query.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Each member may hold this many items, so choose it by their size.
 const MAX_ENTRIES: usize = 100_000;
 
 /// What you cache. For bytes, use a `grapevine::Value`, or calls send them as a list of numbers.
@@ -104,7 +105,7 @@ impl Cache {
         Ok(self.store.get(key, self.store.max_age, ask_owner)?.item)
     }
 
-    /// Call this after the write has committed.
+    /// Call this after the write has committed. Beyond about 2,000 calls a second, it waits.
     pub fn invalidate(&self, key: &str) -> Result<(), grapevine::Error> {
         // Our own message would come too late for a read that follows right away.
         self.store.state.lock().unwrap().invalidate(Some(key));

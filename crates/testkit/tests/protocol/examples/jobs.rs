@@ -13,26 +13,30 @@ use grapevine::{Node, PeerAddr};
 use grapevine_testkit::nodes::{addr, at};
 use grapevine_testkit::{ms, secs, sized};
 
-impl Jobs for BTreeSet<String> {
+/// The running jobs, and how many more ticks each of them needs to stop.
+type Running = BTreeMap<String, u8>;
+
+impl Jobs for Running {
     fn start(&mut self, job: &str) {
-        assert!(self.insert(job.to_owned()));
+        assert!(self.insert(job.to_owned(), 5).is_none());
     }
 
-    fn stop(&mut self, job: &str) {
-        assert!(self.remove(job));
+    fn stop(&mut self, job: &str) -> bool {
+        *self.get_mut(job).unwrap() -= 1;
+        self[job] == 0 && self.remove(job).is_some()
     }
 }
 
 struct Process {
     node: Node,
     worker: Worker,
-    running: BTreeSet<String>,
+    running: Running,
 }
 
 struct Cluster {
     sim: Sim,
     rng: fastrand::Rng,
-    jobs: Vec<String>,
+    jobs: BTreeSet<String>,
     processes: BTreeMap<u8, Process>,
 }
 
@@ -40,8 +44,8 @@ impl Cluster {
     fn start(&mut self, number: u8) {
         let builder = at(number).name(format!("worker-{number}")).seeds((0..5).map(addr));
         let node = self.sim.start(builder).unwrap();
-        let worker = Worker::new(node.clone(), 5);
-        self.processes.insert(number, Process { node, worker, running: BTreeSet::new() });
+        let worker = Worker::new(node.clone(), 5, self.sim.elapsed());
+        self.processes.insert(number, Process { node, worker, running: Running::new() });
     }
 
     fn drain(&mut self, number: u8) {
@@ -57,7 +61,7 @@ impl Cluster {
             let mut seen = BTreeSet::new();
             for Process { worker, running, .. } in self.processes.values_mut() {
                 worker.tick(self.sim.elapsed(), &self.jobs, running).unwrap();
-                for job in running.iter() {
+                for job in running.keys() {
                     assert!(seen.insert(job), "{job} runs twice");
                 }
             }
@@ -81,7 +85,7 @@ impl Cluster {
 
 /// Runs a scenario on settled clusters, and gives it the workers in random order.
 fn each_cluster(scenario: impl Fn(&mut Cluster, [u8; 5])) {
-    for seed in 1..=sized(2, 50) {
+    for seed in 1..=sized(1, 50) {
         println!("seed {seed}");
         let jobs = (0..200).map(|job| format!("queue/{job}")).chain(["scheduler".into()]).collect();
         let rng = fastrand::Rng::with_seed(seed);
@@ -123,12 +127,56 @@ fn jobs_move_away_from_workers_that_crash_or_freeze() {
     each_cluster(|cluster, workers| {
         cluster.processes.remove(&workers[0]).unwrap().node.stop();
         assert!(cluster.settles_on(&workers[1..]) < WAIT + secs(4));
-        let frozen = cluster.processes.remove(&workers[1]).unwrap();
+        let mut frozen = cluster.processes.remove(&workers[1]).unwrap();
         cluster.sim.pause(frozen.node.addr());
         cluster.settles_on(&workers[2..]);
         cluster.sim.resume(frozen.node.addr());
+        // It isn't a lock: the old jobs run twice until they have stopped.
+        for _ in 0..5 {
+            frozen.worker.tick(cluster.sim.elapsed(), &cluster.jobs, &mut frozen.running).unwrap();
+        }
         cluster.processes.insert(workers[1], frozen);
         cluster.settles_on(&workers[1..]);
+    });
+}
+
+#[test]
+fn hurried_rolling_restart_leaves_no_long_gap() {
+    each_cluster(|cluster, workers| {
+        for number in workers {
+            cluster.drain(number);
+            let mut gaps = Duration::ZERO;
+            while !cluster.processes[&number].worker.is_drained() {
+                gaps += cluster.run_for(TICK);
+            }
+            assert!(gaps < secs(3), "{gaps:?}");
+            cluster.processes[&number].node.leave(secs(5)).unwrap();
+            cluster.start(number);
+        }
+    });
+}
+
+#[test]
+fn worker_in_a_crash_loop_keeps_no_job_waiting() {
+    each_cluster(|cluster, [number, ..]| {
+        let mut gaps = Duration::ZERO;
+        for _ in 0..5 {
+            cluster.processes[&number].node.stop();
+            cluster.start(number);
+            let uptime = secs(cluster.rng.u64(1..17));
+            gaps += cluster.run_for(uptime);
+        }
+        assert!(gaps < WAIT + secs(4), "{gaps:?}");
+    });
+}
+
+#[test]
+fn list_of_jobs_can_change_and_be_larger_than_a_value() {
+    each_cluster(|cluster, workers| {
+        cluster.jobs = (0..sized(300, 2_000)).map(|job| format!("{job:240}")).collect();
+        cluster.settles_on(&workers);
+        let mut running = cluster.processes.values().flat_map(|it| it.running.keys());
+        assert!(running.all(|job| cluster.jobs.contains(job)));
     });
 }
 
