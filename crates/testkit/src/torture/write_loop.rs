@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use grapevine::Node;
 use grapevine::internals::{Instant, with_core};
 
 use crate::checker::Rule;
@@ -21,6 +22,8 @@ pub(super) struct Start {
     process: usize,
     time: Instant,
     bytes_sent: u64,
+    /// The most that it has held since. A burst may precede the loss of a forgotten member's map.
+    most_held: usize,
 }
 
 impl Run<'_> {
@@ -28,7 +31,8 @@ impl Run<'_> {
     pub(super) fn begin_write_loop(&mut self, fault: usize, write_loop: WriteLoop) -> bool {
         let Some(process) = self.awake(write_loop.member) else { return false };
         let bytes_sent = self.processes[process].node.stats().bytes_sent;
-        self.write_loops.insert(fault, Start { process, time: self.now(), bytes_sent });
+        self.write_loops
+            .insert(fault, Start { process, time: self.now(), bytes_sent, most_held: 0 });
         self.continue_write_loop(fault, write_loop, 0);
         true
     }
@@ -48,6 +52,9 @@ impl Run<'_> {
                 }
             }
         }
+        if let Some(start) = self.write_loops.get_mut(&fault) {
+            start.most_held = start.most_held.max(bytes_held(&self.processes[start.process].node));
+        }
         self.schedule(TICK, Action::Continue { fault, step: step + writes_per_tick });
     }
 
@@ -62,8 +69,7 @@ impl Run<'_> {
             return;
         }
         let per_second = process.budget();
-        let in_maps = with_core(&process.node, |core, _| core.members().bytes_on_the_wire());
-        let held = (in_maps + process.node.stats().shared_bytes) as f64;
+        let held = start.most_held.max(bytes_held(&process.node)) as f64;
         // Duplicates get the changes too.
         let nodes = self.members.len().max(self.running().len());
         let seconds = (self.now() - start.time).as_secs_f64();
@@ -77,4 +83,8 @@ impl Run<'_> {
             (sent > allowed).then_some(problem),
         );
     }
+}
+
+fn bytes_held(node: &Node) -> usize {
+    with_core(node, |core, _| core.members().bytes_on_the_wire() + core.stats().shared_bytes)
 }
