@@ -16,7 +16,7 @@ use grapevine_embed::settings::{Setting, Settings};
 use grapevine_service::json::parse_typed;
 use toml::de::{DeTable, DeValue};
 
-use crate::agent::own_keys::OwnKeys;
+use crate::agent::state::own_keys::OwnKeys;
 use crate::args::{AgentArgs, Args};
 use crate::failure::Failure;
 use crate::logging;

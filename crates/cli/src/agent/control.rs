@@ -13,8 +13,8 @@ use std::time::{Duration, Instant, SystemTime};
 use rustix::fs::{FlockOperation, Mode, flock};
 use rustix::process::umask;
 
-use crate::agent::quota::Client;
 use crate::agent::running::Agent;
+use crate::agent::state::quota::Client;
 use crate::agent::{session, system};
 use crate::failure::Failure;
 use crate::place;

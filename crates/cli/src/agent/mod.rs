@@ -1,33 +1,16 @@
 //! `grapevine agent`: one node in the foreground, and its clients.
 
-mod answer;
-mod calls;
-mod control;
-mod copy;
-mod hook;
-mod import;
-mod jobs;
-mod joining;
-mod keyring;
-mod ledger;
-mod ledger_file;
-mod offers;
-mod order;
-mod own_keys;
-mod quota;
-mod request;
-mod requester;
-mod resume;
-mod running;
+// Each module uses only those before it; a test checks that.
+mod system;
+mod state;
 mod serve;
 mod services;
-mod session;
 mod configuration;
-mod shared;
-mod streams;
-mod system;
-mod waits;
-mod write_log;
+mod running;
+mod requests;
+mod session;
+mod control;
+mod hook;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -45,10 +28,10 @@ use signal_hook::iterator::Signals;
 use crate::agent::configuration::Configuration;
 use crate::agent::control::{Control, ControlGroup, Socket};
 use crate::agent::hook::Hook;
-use crate::agent::ledger::Ledger;
-use crate::agent::own_keys::Awaited;
 use crate::agent::running::{Agent, End, Parts, Setup};
 use crate::agent::serve::Commands;
+use crate::agent::state::ledger::Ledger;
+use crate::agent::state::own_keys::Awaited;
 use crate::args::AgentArgs;
 use crate::events::Events;
 use crate::failure::Failure;
@@ -129,7 +112,7 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     services::check_addresses(&settings.service)?;
     let http = services::http_settings(args)?;
     let mut config = settings.node.clone();
-    config.keyring = settings.key_file.as_ref().map(keyring::load).transpose()?;
+    config.keyring = settings.key_file.as_ref().map(state::key_file::load).transpose()?;
     let control = bind_control(args, config.bind.port())?;
     let path = control.as_ref().map(|control| control.path.clone());
     let commands = Commands::new(args, path.clone(), for_calls)?;

@@ -45,4 +45,6 @@ fn modules_use_only_lower_layers() {
     check("src/protocol/mod.rs", "crate::protocol::");
     check("crates/service/src/lib.rs", "crate::");
     check("crates/cli/src/lib.rs", "crate::");
+    check("crates/cli/src/agent/mod.rs", "crate::agent::");
+    check("crates/cli/src/agent/requests/mod.rs", "crate::agent::requests::");
 }

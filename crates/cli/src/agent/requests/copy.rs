@@ -17,11 +17,11 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::agent::ledger::MAX_KEY_BYTES;
-use crate::agent::requester::Requester;
-use crate::agent::resume::change_line;
+use crate::agent::requests::requester::Requester;
+use crate::agent::requests::streams::Stream;
 use crate::agent::running::Agent;
-use crate::agent::streams::Stream;
+use crate::agent::state::ledger::MAX_KEY_BYTES;
+use crate::agent::state::resume::change_line;
 use crate::lines::Writer;
 use crate::protocol::line;
 

@@ -12,12 +12,12 @@ use grapevine_embed::value_from_json;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::agent::import::Import;
-use crate::agent::joining::{WhenJoined, wait_time};
-use crate::agent::order::{Lane, Order};
-use crate::agent::quota::Client;
+use crate::agent::requests::import::Import;
+use crate::agent::requests::joining::{WhenJoined, wait_time};
+use crate::agent::requests::order::{Lane, Order};
+use crate::agent::requests::waits::Wait;
 use crate::agent::running::Agent;
-use crate::agent::waits::Wait;
+use crate::agent::state::quota::Client;
 use crate::protocol::{Reply, ReplyError};
 
 /// A read or write of shared keys, or a message to publish.

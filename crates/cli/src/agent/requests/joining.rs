@@ -9,8 +9,8 @@ use std::time::Duration;
 use grapevine::Node;
 use serde::de::DeserializeOwned;
 
+use crate::agent::requests::waits::{MAX_WAIT, Outcome};
 use crate::agent::running::Agent;
-use crate::agent::waits::{MAX_WAIT, Outcome};
 use crate::protocol::{Fields, Reply, ReplyError, fields_of};
 
 /// How long a request waits for the join by default. The CLI waits longer than this for a reply.

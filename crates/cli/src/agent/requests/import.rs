@@ -6,7 +6,7 @@ use std::time::Duration;
 use grapevine::{Error, SharedKeys, SharedWrite};
 use serde::Deserialize;
 
-use crate::agent::quota::{Client, Quota, Share};
+use crate::agent::state::quota::{Client, Quota, Share};
 use crate::protocol::ReplyError;
 use crate::protocol::shared::ImportedEntry;
 

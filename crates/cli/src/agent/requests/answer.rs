@@ -9,11 +9,11 @@ use grapevine_service::{self as service, ActError, ServiceInfo};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::agent::joining::{Query, WhileJoining, wait_time};
-use crate::agent::ledger::Kind;
-use crate::agent::quota::Client;
+use crate::agent::requests::joining::{Query, WhileJoining, wait_time};
+use crate::agent::requests::waits::{MAX_WAIT, Outcome};
 use crate::agent::running::Agent;
-use crate::agent::waits::{MAX_WAIT, Outcome};
+use crate::agent::state::ledger::Kind;
+use crate::agent::state::quota::Client;
 use crate::protocol::services::ServiceLine;
 use crate::protocol::{Fields, MemberLine, Reply, ReplyError, fields_of};
 

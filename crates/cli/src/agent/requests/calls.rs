@@ -7,8 +7,8 @@ use grapevine_service::{self as service, ActError, CallMessage, CallOptions, Con
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::agent::resume::SETTLE_TIME;
 use crate::agent::running::Agent;
+use crate::agent::state::resume::SETTLE_TIME;
 use crate::protocol::{Fields, RESTORE_TIME, Reply, ReplyError, fields_of};
 
 /// The minimum pause before retrying a call whose action wasn't found.

@@ -8,12 +8,14 @@ use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use strum::{EnumDiscriminants, EnumString, IntoStaticStr, VariantNames};
 
-use crate::agent::calls::{Act, CallKind};
-use crate::agent::copy::SharedCopy;
-use crate::agent::import::Import;
-use crate::agent::joining::WhenJoined;
-use crate::agent::keyring::{self, Change};
-use crate::agent::{answer, offers, own_keys, resume, shared, streams};
+use crate::agent::requests::calls::{Act, CallKind};
+use crate::agent::requests::copy::SharedCopy;
+use crate::agent::requests::import::Import;
+use crate::agent::requests::joining::WhenJoined;
+use crate::agent::requests::keyring;
+use crate::agent::requests::{answer, offers, shared, streams};
+use crate::agent::state::key_file::Change;
+use crate::agent::state::{own_keys, resume};
 use crate::lines::Line;
 use crate::protocol::{Fields, ReplyError, fields_of};
 

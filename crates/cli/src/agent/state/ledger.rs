@@ -21,8 +21,8 @@ use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
-use crate::agent::ledger_file::LedgerFile;
-use crate::agent::quota::Client;
+use crate::agent::state::ledger_file::LedgerFile;
+use crate::agent::state::quota::Client;
 use crate::protocol::line;
 
 /// The minimum number of writes between compactions.

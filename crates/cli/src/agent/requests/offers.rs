@@ -11,8 +11,8 @@ use grapevine_service::{Failure, Inbox, Pattern};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use crate::agent::requests::waits::{MAX_WAIT, Outcome};
 use crate::agent::running::Agent;
-use crate::agent::waits::{MAX_WAIT, Outcome};
 use crate::lines::Writer;
 use crate::protocol::{EventLine, Reply, ReplyError, line};
 

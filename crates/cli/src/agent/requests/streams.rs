@@ -9,9 +9,9 @@ use grapevine::{EventFilter, Topic};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::agent::requester::Requester;
-use crate::agent::resume::{KnownView, Watched, change_line};
+use crate::agent::requests::requester::Requester;
 use crate::agent::running::Agent;
+use crate::agent::state::resume::{KnownView, Watched, change_line};
 use crate::events;
 use crate::lines::Writer;
 use crate::protocol::{EventLine, Reply, ReplyError, line, reply_line};

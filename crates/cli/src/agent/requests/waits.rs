@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::agent::requester::Requester;
+use crate::agent::requests::requester::Requester;
+use crate::agent::requests::streams::Stream;
 use crate::agent::running::Agent;
-use crate::agent::streams::Stream;
 use crate::protocol::{Reply, ReplyError};
 
 /// The maximum timeout for a waiting request.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::agent::quota::Client;
+use crate::agent::state::quota::Client;
 
 /// The number of lines that can be logged at once.
 const BURST: u32 = 100;

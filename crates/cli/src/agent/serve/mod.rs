@@ -1,5 +1,7 @@
 //! `--serve`: commands that answer calls.
 
+mod jobs;
+
 use std::collections::HashMap;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
@@ -13,7 +15,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use crate::agent::jobs::{Job, JobHandle, Jobs};
+use crate::agent::serve::jobs::{Job, JobHandle, Jobs};
 use crate::args::AgentArgs;
 use crate::failure::Failure;
 use crate::output::{self, Output, Stopped};

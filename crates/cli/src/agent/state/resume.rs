@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::agent::quota::Share;
+use crate::agent::state::quota::Share;
 use crate::protocol::{ReplyError, line};
 
 /// For this long after startup, keys wait for their clients to restore them, and calls on resumed

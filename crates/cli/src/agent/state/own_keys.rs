@@ -18,8 +18,8 @@ use grapevine_embed::value_from_json;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::agent::ledger::{Kind, Ledger, Verdict};
-use crate::agent::quota::{Client, Quota, Share};
+use crate::agent::state::ledger::{Kind, Ledger, Verdict};
+use crate::agent::state::quota::{Client, Quota, Share};
 use crate::protocol::{FailedKey, Reply, ReplyError};
 
 /// An estimate of the memory that an announcement takes besides its key and value.

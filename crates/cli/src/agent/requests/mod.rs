@@ -1,0 +1,18 @@
+//! The requests of the line protocol.
+//!
+//! To add one, write its fields and its answer in the module for its subject, give it a variant in
+//! `request.rs`, and call it from `Session::dispatch`.
+
+pub mod requester;
+pub mod streams;
+pub mod waits;
+pub mod joining;
+pub mod order;
+pub mod answer;
+pub mod calls;
+pub mod copy;
+pub mod import;
+pub mod keyring;
+pub mod offers;
+pub mod shared;
+pub mod request;
