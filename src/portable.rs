@@ -75,7 +75,7 @@ impl<T: Serialize + ?Sized> Serialize for ExactNumbers<'_, T> {
 /// Wraps a serializer, or a list or map that it is writing.
 struct Checked<S>(S);
 
-type Name = &'static str;
+type TypeName = &'static str;
 
 /// Forwards methods that write a value without parts.
 macro_rules! forward_scalars {
@@ -116,7 +116,7 @@ macro_rules! forward_items {
             type Ok = S::Ok;
             type Error = S::Error;
 
-            $(fn $method<T>(&mut self, $($key: Name,)? item: &T) -> Result<(), S::Error>
+            $(fn $method<T>(&mut self, $($key: TypeName,)? item: &T) -> Result<(), S::Error>
             where
                 T: Serialize + ?Sized,
             {
@@ -172,25 +172,25 @@ impl<S: Serializer> Serializer for Checked<S> {
         serialize_bytes(value: &[u8]);
         serialize_none();
         serialize_unit();
-        serialize_unit_struct(name: Name);
-        serialize_unit_variant(name: Name, index: u32, variant: Name);
+        serialize_unit_struct(name: TypeName);
+        serialize_unit_variant(name: TypeName, index: u32, variant: TypeName);
     }
 
     forward_wrappers! {
         serialize_some();
-        serialize_newtype_struct(name: Name);
-        serialize_newtype_variant(name: Name, index: u32, variant: Name);
+        serialize_newtype_struct(name: TypeName);
+        serialize_newtype_variant(name: TypeName, index: u32, variant: TypeName);
     }
 
     forward_collections! {
         serialize_seq(len: Option<usize>) -> SerializeSeq;
         serialize_tuple(len: usize) -> SerializeTuple;
-        serialize_tuple_struct(name: Name, len: usize) -> SerializeTupleStruct;
-        serialize_tuple_variant(name: Name, index: u32, variant: Name, len: usize)
+        serialize_tuple_struct(name: TypeName, len: usize) -> SerializeTupleStruct;
+        serialize_tuple_variant(name: TypeName, index: u32, variant: TypeName, len: usize)
             -> SerializeTupleVariant;
         serialize_map(len: Option<usize>) -> SerializeMap;
-        serialize_struct(name: Name, len: usize) -> SerializeStruct;
-        serialize_struct_variant(name: Name, index: u32, variant: Name, len: usize)
+        serialize_struct(name: TypeName, len: usize) -> SerializeStruct;
+        serialize_struct_variant(name: TypeName, index: u32, variant: TypeName, len: usize)
             -> SerializeStructVariant;
     }
 }

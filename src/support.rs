@@ -29,7 +29,7 @@ pub use crate::node::metrics::{Text, label};
 pub use crate::process::take_inherited_sockets;
 pub use crate::process::{SpawnHook, Unshared, has_lost_threads, set_spawn_hook, spawn};
 // Bounded event queues, and their file descriptors.
-pub use crate::runtime::pollable::Readiness;
+pub use crate::runtime::pollable::PollSignal;
 pub use crate::runtime::subscription::{Published, Subscribers};
 // The rules for values, which also apply to calls.
 pub use crate::portable::{BYTES_KEY, ExactNumbers, INTEGER_TOO_LARGE};

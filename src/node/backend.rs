@@ -8,14 +8,14 @@ use crate::event::EventFilter;
 use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
 use crate::protocol::{Core, Output};
-use crate::runtime::Shared;
+use crate::runtime::Runtime;
 use crate::runtime::subscription::{Subscribers, Subscription, VirtualTime};
 
 /// How many members a long read visits before it yields the lock to other threads.
 const MEMBERS_PER_TURN: usize = 32;
 
 pub(crate) enum Backend {
-    Threads(Arc<Shared>),
+    Threads(Arc<Runtime>),
     #[cfg(feature = "sim")]
     Simulated(Arc<dyn Simulated>),
 }
@@ -36,9 +36,9 @@ pub(crate) trait Simulated: Send + Sync {
 
 impl Backend {
     /// The state shared with the node's threads, or `None` in a simulation.
-    pub(crate) fn threads(&self) -> Option<&Arc<Shared>> {
+    pub(crate) fn threads(&self) -> Option<&Arc<Runtime>> {
         match self {
-            Backend::Threads(shared) => Some(shared),
+            Backend::Threads(runtime) => Some(runtime),
             #[cfg(feature = "sim")]
             Backend::Simulated(_) => None,
         }
@@ -46,7 +46,7 @@ impl Backend {
 
     pub(crate) fn read<R>(&self, read: impl FnOnce(&Core, Instant) -> R) -> R {
         match self {
-            Backend::Threads(shared) => shared.read(read),
+            Backend::Threads(runtime) => runtime.read(read),
             #[cfg(feature = "sim")]
             Backend::Simulated(node) => {
                 let mut read = Some(read);
@@ -58,10 +58,10 @@ impl Backend {
         }
     }
 
-    /// [`Backend::read`] for work that grows with the cluster; see [`Shared::read_in_turn`].
+    /// [`Backend::read`] for work that grows with the cluster; see [`Runtime::read_in_turn`].
     pub(super) fn read_in_turn<R>(&self, read: impl FnOnce(&Core, Instant) -> R) -> R {
         match self {
-            Backend::Threads(shared) => shared.read_in_turn(read),
+            Backend::Threads(runtime) => runtime.read_in_turn(read),
             #[cfg(feature = "sim")]
             Backend::Simulated(_) => self.read(read),
         }
@@ -102,7 +102,7 @@ impl Backend {
 
     pub(super) fn act<R>(&self, call: impl FnOnce(&mut Core, Instant, &mut Output) -> R) -> R {
         match self {
-            Backend::Threads(shared) => shared.act(&mut Output::new(), call),
+            Backend::Threads(runtime) => runtime.act(&mut Output::new(), call),
             #[cfg(feature = "sim")]
             Backend::Simulated(node) => {
                 let mut call = Some(call);
@@ -116,9 +116,8 @@ impl Backend {
 
     pub(super) fn subscribe(&self, filter: EventFilter) -> Subscription {
         match self {
-            Backend::Threads(shared) => {
-                shared.read(|core, _| Subscribers::subscribe_to(&shared.subscribers, core, filter))
-            }
+            Backend::Threads(runtime) => runtime
+                .read(|core, _| Subscribers::subscribe_to(&runtime.subscribers, core, filter)),
             #[cfg(feature = "sim")]
             Backend::Simulated(node) => {
                 let mut events = node.subscribe(filter);
@@ -144,7 +143,7 @@ impl Backend {
 
     pub(super) fn wait_until(&self, timeout: Duration, holds: &mut dyn FnMut() -> bool) -> bool {
         match self {
-            Backend::Threads(shared) => shared.wait_until(timeout, holds),
+            Backend::Threads(runtime) => runtime.wait_until(timeout, holds),
             #[cfg(feature = "sim")]
             Backend::Simulated(node) => node.wait_until(timeout, holds),
         }
@@ -152,7 +151,7 @@ impl Backend {
 
     pub(super) fn check_running(&self) -> Result<(), Error> {
         match self {
-            Backend::Threads(shared) => shared.check_running(),
+            Backend::Threads(runtime) => runtime.check_running(),
             #[cfg(feature = "sim")]
             Backend::Simulated(node) if node.is_stopped() => Err(Error::Stopped),
             #[cfg(feature = "sim")]
@@ -162,7 +161,7 @@ impl Backend {
 
     pub(super) fn stop(&self) {
         match self {
-            Backend::Threads(shared) => shared.stop(None),
+            Backend::Threads(runtime) => runtime.stop(None),
             #[cfg(feature = "sim")]
             Backend::Simulated(node) => node.stop(),
         }

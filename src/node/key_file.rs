@@ -55,7 +55,7 @@ impl Builder {
         };
         // The thread needs no guard, because it ends with the node.
         builder.follow_key_file =
-            Some(Box::new(|node| Shared::spawn(file, loaded, node, INTERVAL).map(drop)));
+            Some(Box::new(|node| Watcher::spawn(file, loaded, node, INTERVAL).map(drop)));
         builder
     }
 }
@@ -66,13 +66,13 @@ impl Builder {
 #[must_use = "the watch stops when it is dropped"]
 pub struct KeyFileWatch {
     node: WeakNode,
-    shared: Arc<Shared>,
+    watcher: Arc<Watcher>,
     thread: Option<JoinHandle<()>>,
     /// The process that the thread belongs to.
     process: u32,
 }
 
-struct Shared {
+struct Watcher {
     file: KeyFile,
     ended: AtomicBool,
     /// Delivers only `Event::Stopped`. Ending the subscription wakes the thread.
@@ -154,10 +154,10 @@ impl KeyFileWatch {
         let file = absolute(file);
         let loaded = Stamp::of(&file);
         node.security().set_keyring(Some(file.load()?))?;
-        let (shared, thread) = Shared::spawn(file, loaded, node, interval.max(MIN_INTERVAL))?;
+        let (watcher, thread) = Watcher::spawn(file, loaded, node, interval.max(MIN_INTERVAL))?;
         Ok(KeyFileWatch {
             node: node.downgrade(),
-            shared,
+            watcher,
             thread: Some(thread),
             process: std::process::id(),
         })
@@ -165,7 +165,7 @@ impl KeyFileWatch {
 
     /// Returns the key file.
     pub fn file(&self) -> &KeyFile {
-        &self.shared.file
+        &self.watcher.file
     }
 
     /// Applies any change to the file immediately, without waiting for the next check.
@@ -176,10 +176,10 @@ impl KeyFileWatch {
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn reload(&self) -> Result<(), Error> {
         let node = self.node.upgrade().ok_or(Error::Stopped)?;
-        let mut seen = self.shared.seen.lock();
-        self.shared.take_change(&node, &mut seen)?;
+        let mut seen = self.watcher.seen.lock();
+        self.watcher.take_change(&node, &mut seen)?;
         match &seen.problem {
-            Some(problem) => Err(self.shared.file.wrong(problem)),
+            Some(problem) => Err(self.watcher.file.wrong(problem)),
             None => Ok(()),
         }
     }
@@ -202,14 +202,14 @@ impl KeyFileWatch {
     ) -> Result<R, Error> {
         let node = self.node.upgrade().ok_or(Error::Stopped)?;
         node.ensure_running()?;
-        let shared = &*self.shared;
-        let mut seen = shared.seen.lock();
+        let watcher = &*self.watcher;
+        let mut seen = watcher.seen.lock();
         // Make other processes that edit the file wait until we're done.
-        let _locked = shared.file.lock()?;
-        shared.take_change(&node, &mut seen)?;
+        let _locked = watcher.file.lock()?;
+        watcher.take_change(&node, &mut seen)?;
         if let Some(problem) = &seen.problem {
             let problem = format!("{problem}; repair the file before you change keys");
-            return Err(shared.file.wrong(problem));
+            return Err(watcher.file.wrong(problem));
         }
         let before = node.security().keyring();
         let mut keyring = before.clone();
@@ -218,7 +218,7 @@ impl KeyFileWatch {
             return Ok(result);
         }
         if let Some(keyring) = &keyring {
-            let written = shared.file.replace(keyring)?;
+            let written = watcher.file.replace(keyring)?;
             seen.taken = Some(Stamp(written.metadata().ok().as_ref().map(changed)));
         }
         node.security().set_keyring(keyring)?;
@@ -226,26 +226,26 @@ impl KeyFileWatch {
     }
 }
 
-impl Shared {
+impl Watcher {
     /// Starts the thread. `loaded` is the state of the file that the node's keys came from.
     fn spawn(
         file: KeyFile,
         loaded: Stamp,
         node: &Node,
         interval: Duration,
-    ) -> Result<(Arc<Shared>, JoinHandle<()>), Error> {
-        let shared = Arc::new(Shared {
+    ) -> Result<(Arc<Watcher>, JoinHandle<()>), Error> {
+        let watcher = Arc::new(Watcher {
             file,
             ended: AtomicBool::new(false),
             stopped: node.subscribe(EventFilter::all().kinds([])),
             seen: Mutex::new(Seen { looked_at: None, taken: Some(loaded), problem: None }),
         });
-        let thread_shared = shared.clone();
+        let thread_shared = watcher.clone();
         let thread_node = node.downgrade();
         let body = move || thread_shared.follow(&thread_node, interval);
         let thread =
             thread::Builder::new().name("grapevine-keys".to_owned()).stack_size(STACK_BYTES);
-        Ok((shared, process::spawn(thread, body).map_err(Error::Thread)?))
+        Ok((watcher, process::spawn(thread, body).map_err(Error::Thread)?))
     }
 
     /// Checks the file once per `interval`, until the watch is dropped or the node stops.
@@ -333,7 +333,7 @@ impl Shared {
 
 impl fmt::Debug for KeyFileWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("KeyFileWatch").field("file", &self.shared.file).finish_non_exhaustive()
+        f.debug_struct("KeyFileWatch").field("file", &self.watcher.file).finish_non_exhaustive()
     }
 }
 
@@ -344,8 +344,8 @@ impl Drop for KeyFileWatch {
             // The thread doesn't exist in a forked child.
             return;
         }
-        self.shared.ended.store(true, Ordering::SeqCst);
-        self.shared.stopped.end();
+        self.watcher.ended.store(true, Ordering::SeqCst);
+        self.watcher.stopped.end();
         // A logger may drop the watch on this thread, which must not join itself.
         if let Some(thread) = self.thread.take()
             && thread.thread().id() != thread::current().id()
@@ -379,7 +379,7 @@ mod tests {
         file.create(&Keyring::new(SecretKey::generate().unwrap())).unwrap();
         let node = Node::builder().start().unwrap();
         let watch = file.watch(&node, Duration::from_secs(3600)).unwrap();
-        let of_thread = Arc::downgrade(&watch.shared);
+        let of_thread = Arc::downgrade(&watch.watcher);
         drop(watch);
         assert!(of_thread.upgrade().is_none());
     }

@@ -52,7 +52,7 @@ use crate::protocol::{Core, Output};
 use crate::runtime::advertise::{self, Chooser};
 use crate::runtime::data_dir::DataDir;
 use crate::runtime::transport::Transport;
-use crate::runtime::{self, Shared};
+use crate::runtime::{self, Runtime};
 use crate::stats::Stats;
 use crate::sync::thread::{self, JoinHandle, ThreadId};
 use crate::sync::{self, Mutex};
@@ -66,7 +66,8 @@ use crate::sync::{self, Mutex};
 ///
 /// `Node` is cheap to clone and can be shared between threads; all clones refer to the same node.
 /// When the last handle is dropped, the node leaves the cluster. It waits for about two seconds if
-/// nobody answers, but longer while peers are still fetching its data. That doesn't happen if
+/// nobody answers, but longer while peers are still fetching its data, and then for as long as
+/// its last save takes. That doesn't happen if
 /// another thread still holds a handle when `main` returns, so call [`Node::leave`] in that case,
 /// or if you need a time limit. During a panic and in a simulation, a dropped node just stops, and
 /// its peers report it as failed.
@@ -154,17 +155,17 @@ impl Node {
             Core::new(config, peer, Instant::ZERO, sync::wall_clock(), sync::unpredictable())?;
         core.set_token_secret([sync::unpredictable(), sync::unpredictable()]);
         core.set_provisional(chooser.as_ref().is_some_and(Chooser::is_provisional));
-        let shared = Shared::new(core, transport, chooser);
+        let runtime = Runtime::new(core, transport, chooser);
         if data_dir.is_some() {
             let wall_ms = sync::wall_clock();
-            shared.act(&mut Output::new(), |core, _, out| core.load(saved, wall_ms, out))?;
+            runtime.act(&mut Output::new(), |core, _, out| core.load(saved, wall_ms, out))?;
         }
-        let node = Node::new(Backend::Threads(shared.clone()), bound);
+        let node = Node::new(Backend::Threads(runtime.clone()), bound);
         // Dropping the node isn't enough, because `prepare` may have kept a clone.
         let prepared = prepare(&node).inspect_err(|_| node.stop())?;
         node.ensure_running()?;
-        shared.start_clock();
-        let threads = runtime::start(&shared, data_dir)?;
+        runtime.start_clock();
+        let threads = runtime::start(&runtime, data_dir)?;
         node.inner
             .thread_ids
             .get_or_init(|| threads.iter().map(|thread| thread.thread().id()).collect());
@@ -251,7 +252,7 @@ impl Node {
     }
 
     /// The state shared with the node's threads, or `None` in a simulation.
-    pub(crate) fn threads(&self) -> Option<&Arc<Shared>> {
+    pub(crate) fn threads(&self) -> Option<&Arc<Runtime>> {
         self.inner.backend.threads()
     }
 
@@ -346,8 +347,8 @@ impl Inner {
         for thread in threads.drain(..) {
             let _ = thread.join();
         }
-        if let Some(shared) = self.backend.threads() {
-            shared.close_port();
+        if let Some(runtime) = self.backend.threads() {
+            runtime.close_port();
         }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::clock::Limiter;
-use crate::protocol::state::{Member, TRANSIENT_TTL};
+use crate::protocol::state::{Peer, TRANSIENT_TTL};
 use crate::protocol::wire::Departure;
 use crate::value::{COUNT_KEY, MESSAGE_PREFIX};
 
@@ -84,7 +84,7 @@ impl Departures {
         &mut self,
         now: Instant,
         peer: PeerAddr,
-        member: &Member,
+        member: &Peer,
         state: MemberState,
     ) {
         match (member.state(), state) {
@@ -99,7 +99,7 @@ impl Departures {
     }
 
     /// Notes that a later generation is about to replace a peer.
-    pub(super) fn restarting(&mut self, now: Instant, peer: PeerAddr, member: &Member) {
+    pub(super) fn restarting(&mut self, now: Instant, peer: PeerAddr, member: &Peer) {
         if [member.state(), member.status().state()].contains(&MemberState::Failed) {
             self.giving_up(now, peer, member);
         } else if member.state() == MemberState::Alive {
@@ -108,7 +108,7 @@ impl Departures {
     }
 
     /// Notes that more of a peer's map has arrived, which can happen after its departure.
-    pub(super) fn map_changed(&mut self, now: Instant, peer: PeerAddr, member: &Member) {
+    pub(super) fn map_changed(&mut self, now: Instant, peer: PeerAddr, member: &Peer) {
         if member.state() != MemberState::Alive {
             self.merge(now, describe(now, peer, member, member.state()));
         }
@@ -158,7 +158,7 @@ impl Departures {
     /// Notes that the rest of a failed member's map will never arrive. A publisher may have kept
     /// publishing, so it is assumed to have got further. That makes it news to everyone, including
     /// the members that joined after the failure and never knew it.
-    fn giving_up(&mut self, now: Instant, peer: PeerAddr, member: &Member) {
+    fn giving_up(&mut self, now: Instant, peer: PeerAddr, member: &Peer) {
         let mut departure = describe(now, peer, member, MemberState::Failed);
         if departure.has_published() {
             departure.version = departure.version.saturating_add(1);
@@ -167,14 +167,14 @@ impl Departures {
     }
 
     /// Records a failure as recent, even if it has been reported before.
-    fn renew(&mut self, now: Instant, member: &Member, mut departure: Departure) {
+    fn renew(&mut self, now: Instant, member: &Peer, mut departure: Departure) {
         if let Some(earlier) = self.take_failure(departure.peer, member) {
             departure.version = departure.version.max(earlier.version);
         }
         self.merge(now, departure);
     }
 
-    fn returning(&mut self, now: Instant, peer: PeerAddr, member: &Member) {
+    fn returning(&mut self, now: Instant, peer: PeerAddr, member: &Peer) {
         self.take_failure(peer, member);
         let Some(last) = self.last_of_publisher else { return };
         let was_away_long = now - member.since() >= RETENTION;
@@ -182,7 +182,7 @@ impl Departures {
         self.has_gap |= may_have_missed_one || member.state() == MemberState::Forgotten;
     }
 
-    fn take_failure(&mut self, peer: PeerAddr, member: &Member) -> Option<Departure> {
+    fn take_failure(&mut self, peer: PeerAddr, member: &Peer) -> Option<Departure> {
         let index = self.position(peer, member.generation())?;
         if self.kept[index].departure.has_left {
             return None;
@@ -247,7 +247,7 @@ fn adds_to(new: &Departure, known: &Departure) -> bool {
     (new.version, new.has_left) > (known.version, known.has_left)
 }
 
-fn describe(now: Instant, peer: PeerAddr, member: &Member, state: MemberState) -> Departure {
+fn describe(now: Instant, peer: PeerAddr, member: &Peer, state: MemberState) -> Departure {
     let has_left = state == MemberState::Left;
     let map = member.map();
     // Entries with version 0 are left over from an earlier generation.

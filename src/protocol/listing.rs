@@ -16,7 +16,7 @@ use crate::instant::Instant;
 use crate::member::{MemberState, Name, PeerAddr};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::incidents::Incident;
-use crate::protocol::state::{Change, Listed, Member, Members, ServedMap};
+use crate::protocol::state::{Change, Listed, Members, Peer, ServedMap};
 
 /// A newcomer can take a name from a live member only after this many intervals. If it merely seems
 /// older because its clock is behind, it will have found that out by then.
@@ -57,7 +57,7 @@ pub(super) fn update(cx: &mut Context, peer: PeerAddr, phi: Option<f64>) {
 }
 
 /// The listing that a peer should have now.
-fn due_listing(member: &Member, is_doubted: bool) -> Listed {
+fn due_listing(member: &Peer, is_doubted: bool) -> Listed {
     match (member.state(), member.listed) {
         (MemberState::Failed, _) => Listed::Failed,
         (MemberState::Left, _) => Listed::Left,
@@ -125,7 +125,7 @@ fn count_restart(cx: &mut Context, name: &Name, had_left: bool) {
     }
 }
 
-fn has_ended(member: &Member) -> bool {
+fn has_ended(member: &Peer) -> bool {
     matches!(member.state(), MemberState::Failed | MemberState::Left)
 }
 
@@ -353,14 +353,14 @@ fn is_handover_due(cx: &Context, holder: PeerAddr, best: PeerAddr) -> bool {
 fn hand_over(cx: &mut Context, name: &Name, holder: PeerAddr, successor: PeerAddr) {
     if cx.members.get(holder).is_some_and(has_ended) {
         if successor != cx.me() {
-            let had_left = cx.members.get(holder).map(Member::state) == Some(MemberState::Left);
+            let had_left = cx.members.get(holder).map(Peer::state) == Some(MemberState::Left);
             count_restart(cx, name, had_left);
         }
         // This settles the name once more, without the holder.
         forget(cx, holder);
         return;
     }
-    let generation = cx.members.get(holder).map_or(cx.generation(), Member::generation);
+    let generation = cx.members.get(holder).map_or(cx.generation(), Peer::generation);
     withdraw(&cx.members, holder, generation, &mut cx.out.events);
     cx.members.set_duplicate(holder, true);
     cx.members.change(holder, |member| {

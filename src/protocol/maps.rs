@@ -12,7 +12,7 @@ use crate::protocol::context::{Context, Notice, ROUTINE_WITHIN, Urgency};
 use crate::protocol::listing;
 use crate::protocol::path::Path;
 use crate::protocol::state::{
-    Applied, Change, Entry, Map, Member, Members, OwnMap, Replica, is_transient,
+    Applied, Change, Entry, Map, Members, OwnMap, Peer, Replica, is_transient,
 };
 use crate::protocol::wire::{OwnerDelta, UPDATE_BYTES, UPDATE_ENTRY_BYTES};
 use crate::value::{Key, NAME_KEY, RESERVED_PREFIX, Value};
@@ -309,7 +309,7 @@ pub(super) fn change_member(
     cx: &mut Context,
     owner: PeerAddr,
     generation: Option<u64>,
-    change: impl FnOnce(&mut Member, &mut dyn FnMut(Change)),
+    change: impl FnOnce(&mut Peer, &mut dyn FnMut(Change)),
 ) {
     let name = cx.members.name(owner);
     let first_event = cx.out.events.len();

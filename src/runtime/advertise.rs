@@ -13,7 +13,7 @@ use crate::config::{Config, seed_with_port};
 use crate::error::Error;
 use crate::member::PeerAddr;
 use crate::protocol::{LogLine, Output};
-use crate::runtime::Shared;
+use crate::runtime::Runtime;
 use crate::runtime::resolver::Lookups;
 use crate::sync::{self, MutexGuard};
 
@@ -52,7 +52,7 @@ pub(crate) fn address(
     Ok((addr, None))
 }
 
-impl Shared {
+impl Runtime {
     /// Chooses the address again, unless it is final or was chosen a moment ago. Call this before
     /// anything that may introduce the node to a peer.
     pub(super) fn review_address(self: &Arc<Self>) {

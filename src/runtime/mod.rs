@@ -9,7 +9,7 @@ pub(crate) mod pollable;
 mod port;
 mod resolver;
 mod send_errors;
-mod shared;
+mod lock;
 pub(crate) mod subscription;
 #[cfg(test)]
 mod tests;
@@ -29,8 +29,8 @@ use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{self, Ordering};
 
 use data_dir::DataDir;
-use shared::Alarm;
-pub(crate) use shared::Shared;
+use lock::Alarm;
+pub(crate) use lock::Runtime;
 
 /// The largest UDP datagram.
 const MAX_DATAGRAM: usize = 65_535;
@@ -45,11 +45,11 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// The minimum time between log messages about the same problem.
 const LOG_PAUSE: Duration = Duration::from_secs(60);
 
-type ThreadBody = Box<dyn FnOnce(&Arc<Shared>) + Send>;
+type ThreadBody = Box<dyn FnOnce(&Arc<Runtime>) + Send>;
 
 /// Starts the three threads, and a fourth one if the node has a data directory.
 pub(crate) fn start(
-    shared: &Arc<Shared>,
+    runtime: &Arc<Runtime>,
     data_dir: Option<DataDir>,
 ) -> Result<Vec<JoinHandle<()>>, Error> {
     let mut threads: Vec<(&'static str, ThreadBody)> = vec![
@@ -58,11 +58,11 @@ pub(crate) fn start(
         ("grapevine-detector", Box::new(detect)),
     ];
     if let Some(data_dir) = data_dir {
-        threads.push(("grapevine-saver", Box::new(|shared| save(shared, data_dir))));
+        threads.push(("grapevine-saver", Box::new(|runtime| save(runtime, data_dir))));
     }
     let mut handles = Vec::with_capacity(threads.len());
     for (name, run) in threads {
-        let thread_shared = shared.clone();
+        let thread_shared = runtime.clone();
         let body = move || {
             if catch_unwind(AssertUnwindSafe(|| run(&thread_shared))).is_err() {
                 // The logger may be what panicked, and may do so again.
@@ -77,7 +77,7 @@ pub(crate) fn start(
         match process::spawn_counted(builder, body) {
             Ok(handle) => handles.push(handle),
             Err(error) => {
-                shared.stop(None);
+                runtime.stop(None);
                 for handle in handles {
                     let _ = handle.join();
                 }
@@ -89,31 +89,31 @@ pub(crate) fn start(
 }
 
 /// The receiver thread: processes datagrams.
-fn receive(shared: &Arc<Shared>) {
+fn receive(runtime: &Arc<Runtime>) {
     let mut out = Output::new();
     let mut buffer = vec![0; MAX_DATAGRAM];
     let mut errors = ReceiveErrors::new();
-    while !shared.is_stopped() {
-        let asked = shared.drain.asked();
-        let Some(received) = shared.port.with(|it| it.receive(&mut buffer)) else { return };
+    while !runtime.is_stopped() {
+        let asked = runtime.drain.asked();
+        let Some(received) = runtime.port.with(|it| it.receive(&mut buffer)) else { return };
         if received.is_ok() {
             errors.reset();
         }
         match received {
             Ok(Some((len, from))) => {
-                shared.review_address();
-                shared.act(&mut out, |core, now, out| {
+                runtime.review_address();
+                runtime.act(&mut out, |core, now, out| {
                     core.handle_datagram(now, from, &buffer[..len], out)
                 });
             }
             // The detector asked to drain the socket during this call, so datagrams may still be
             // queued. Interrupt again, and answer once a later call returns `None`.
-            Ok(None) if shared.drain.asked() != asked => shared.interrupt_receiver(),
-            Ok(None) => shared.drain.answer(asked),
+            Ok(None) if runtime.drain.asked() != asked => runtime.interrupt_receiver(),
+            Ok(None) => runtime.drain.answer(asked),
             Err(error) => {
-                shared.receive_errors.fetch_add(1, Ordering::Relaxed);
+                runtime.receive_errors.fetch_add(1, Ordering::Relaxed);
                 if let Some(backoff) = errors.note(&error) {
-                    shared.receive_again.wait(backoff);
+                    runtime.receive_again.wait(backoff);
                 }
             }
         }
@@ -154,12 +154,12 @@ impl ReceiveErrors {
 }
 
 /// The gossip thread: heartbeats, rumors and retries.
-fn gossip(shared: &Arc<Shared>) {
+fn gossip(runtime: &Arc<Runtime>) {
     let mut out = Output::new();
-    while sleep_until_due(shared, &shared.gossip, Core::next_gossip) {
-        shared.review_address();
+    while sleep_until_due(runtime, &runtime.gossip, Core::next_gossip) {
+        runtime.review_address();
         let wall_ms = sync::wall_clock();
-        shared.act(&mut out, |core, now, out| {
+        runtime.act(&mut out, |core, now, out| {
             core.set_wall_clock(now, wall_ms);
             core.gossip(now, out);
         });
@@ -167,57 +167,57 @@ fn gossip(shared: &Arc<Shared>) {
 }
 
 /// The detector thread: probes and failures, expired keys, forgotten peers.
-fn detect(shared: &Arc<Shared>) {
+fn detect(runtime: &Arc<Runtime>) {
     let mut out = Output::new();
-    while sleep_until_due(shared, &shared.detect, Core::next_detect) {
-        let suspects_a_peer = shared.act(&mut out, Core::suspects);
+    while sleep_until_due(runtime, &runtime.detect, Core::next_detect) {
+        let suspects_a_peer = runtime.act(&mut out, Core::suspects);
         if suspects_a_peer {
-            drain(shared);
-            if shared.has_lost_datagrams() {
-                shared.act(&mut out, |core, _, _| core.probe_again());
+            drain(runtime);
+            if runtime.has_lost_datagrams() {
+                runtime.act(&mut out, |core, _, _| core.probe_again());
             }
         }
-        shared.act(&mut out, Core::detect);
+        runtime.act(&mut out, Core::detect);
     }
 }
 
 /// The saver thread, which exists because a disk can block for longer than heartbeats can wait. It
 /// saves one last time after the node has stopped.
-fn save(shared: &Arc<Shared>, mut data_dir: DataDir) {
+fn save(runtime: &Arc<Runtime>, mut data_dir: DataDir) {
     let mut out = Output::new();
     let mut is_running = true;
     while is_running {
-        is_running = sleep_until_due(shared, &shared.save, Core::next_save);
+        is_running = sleep_until_due(runtime, &runtime.save, Core::next_save);
         // Read the wall clock first, so that a pause here can't look like a step forward.
         let wall_ms = sync::wall_clock();
         if let Some(mut save) =
-            shared.act(&mut out, |core, now, out| core.begin_save(now, wall_ms, out))
+            runtime.act(&mut out, |core, now, out| core.begin_save(now, wall_ms, out))
         {
             let result = save.write_to(&mut data_dir);
-            shared.act(&mut out, |core, _, out| core.end_save(&save, result, out));
+            runtime.act(&mut out, |core, _, out| core.end_save(&save, result, out));
         }
     }
 }
 
 /// Sleeps until the deadline that `next` reads from the core. Returns `false` if the node stops
 /// first.
-fn sleep_until_due(shared: &Shared, alarm: &Alarm, next: impl Fn(&Core) -> Instant) -> bool {
+fn sleep_until_due(runtime: &Runtime, alarm: &Alarm, next: impl Fn(&Core) -> Instant) -> bool {
     loop {
         // Publish the wakeup time before reading the deadline, so that a concurrent change wakes
         // this thread.
         alarm.sleeps_until.store(u64::MAX, Ordering::SeqCst);
-        let (due, interval) = shared.read(|core, _| (next(core), core.config().interval));
+        let (due, interval) = runtime.read(|core, _| (next(core), core.config().interval));
         alarm.sleeps_until.store(due.as_micros(), Ordering::SeqCst);
-        let wait = due - shared.now();
+        let wait = due - runtime.now();
         if !wait.is_zero() {
             // Wait for at most one interval. While the machine is suspended, the node's clock keeps
             // running but the wait's timer doesn't.
             alarm.wait(wait.min(interval));
         }
-        if shared.is_stopped() {
+        if runtime.is_stopped() {
             return false;
         }
-        if shared.now() >= due {
+        if runtime.now() >= due {
             return true;
         }
     }
@@ -225,8 +225,8 @@ fn sleep_until_due(shared: &Shared, alarm: &Alarm, next: impl Fn(&Core) -> Insta
 
 /// Waits up to a second for the receiver to process all queued datagrams. They may contain the
 /// heartbeat of a peer that would otherwise be reported as failed.
-fn drain(shared: &Arc<Shared>) {
-    let request = shared.drain.ask();
-    shared.interrupt_receiver();
-    shared.drain.wait(request, Duration::from_secs(1));
+fn drain(runtime: &Arc<Runtime>) {
+    let request = runtime.drain.ask();
+    runtime.interrupt_receiver();
+    runtime.drain.wait(request, Duration::from_secs(1));
 }

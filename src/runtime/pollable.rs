@@ -36,13 +36,13 @@ use crate::sync::{AtomicBool, Ordering};
 #[derive(Debug)]
 pub struct Pollable<S> {
     source: S,
-    readiness: Arc<Readiness>,
+    readiness: Arc<PollSignal>,
 }
 
 impl<S> Pollable<S> {
     /// For the event sources in `grapevine-service` and `grapevine-embed`. Not public API.
     #[doc(hidden)]
-    pub fn new(source: S, readiness: Arc<Readiness>) -> Self {
+    pub fn new(source: S, readiness: Arc<PollSignal>) -> Self {
         Pollable { source, readiness }
     }
 }
@@ -106,22 +106,22 @@ fn pair() -> io::Result<(Socket, Socket)> {
 /// A pair of sockets. The first one is readable while the flag is set.
 ///
 /// An edge-triggered loop is woken only when the flag goes from clear to set. A source must
-/// therefore call [`clear`](Readiness::clear) whenever it tells its reader that it is empty.
+/// therefore call [`clear`](PollSignal::clear) whenever it tells its reader that it is empty.
 #[derive(Debug)]
-pub struct Readiness {
+pub struct PollSignal {
     reader: Socket,
     writer: Socket,
     /// Avoids a system call for each event but the first.
     is_set: AtomicBool,
 }
 
-impl Readiness {
+impl PollSignal {
     /// Creates a pair that is readable.
-    pub fn new() -> io::Result<Readiness> {
+    pub fn new() -> io::Result<PollSignal> {
         let (reader, writer) = pair()?;
         reader.set_nonblocking(true)?;
         writer.set_nonblocking(true)?;
-        let readiness = Readiness { reader, writer, is_set: AtomicBool::new(false) };
+        let readiness = PollSignal { reader, writer, is_set: AtomicBool::new(false) };
         readiness.set();
         Ok(readiness)
     }

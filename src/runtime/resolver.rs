@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use crate::process;
 use crate::protocol::Output;
-use crate::runtime::{STACK_BYTES, Shared};
+use crate::runtime::{Runtime, STACK_BYTES};
 use crate::sync::{Condvar, Mutex, thread};
 
 /// A hostname with its addresses. There are none if the lookup failed.
@@ -52,18 +52,18 @@ impl Lookups {
     }
 }
 
-impl Shared {
+impl Runtime {
     /// Resolves a seed's hostname on a new thread, because lookups can be slow.
     pub(super) fn resolve(self: &Arc<Self>, name: &str) {
         let mut resolving = self.resolving.lock();
         if resolving.iter().any(|other| other == name) {
             return;
         }
-        let shared = Arc::downgrade(self);
+        let runtime = Arc::downgrade(self);
         let started = look_up(name, move |name, result| {
-            if let Some(shared) = shared.upgrade().filter(|shared| !shared.is_stopped()) {
-                shared.resolving.lock().retain(|other| *other != name);
-                shared.resolved(&name, result.map_err(|error| error.to_string()));
+            if let Some(runtime) = runtime.upgrade().filter(|runtime| !runtime.is_stopped()) {
+                runtime.resolving.lock().retain(|other| *other != name);
+                runtime.resolved(&name, result.map_err(|error| error.to_string()));
             }
         });
         if started.is_ok() {

@@ -9,7 +9,7 @@ use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 
 use crate::event::{Event, EventFilter};
 use crate::protocol::Core;
-use crate::runtime::pollable::{Pollable, Readiness};
+use crate::runtime::pollable::{PollSignal, Pollable};
 use crate::runtime::wakeup::{Waker, Wakeup};
 use crate::sync::{AtomicU64, Mutex, Ordering, Receiver, Sender, unbounded};
 
@@ -409,8 +409,8 @@ impl<E: Published> Subscription<E> {
         Ok(Pollable::new(self, readiness))
     }
 
-    pub(crate) fn readiness(&self) -> std::io::Result<Arc<Readiness>> {
-        let new = Arc::new(Readiness::new()?);
+    pub(crate) fn readiness(&self) -> std::io::Result<Arc<PollSignal>> {
+        let new = Arc::new(PollSignal::new()?);
         Ok(self.wakeup.descriptor.get_or_init(|| new).clone())
     }
 

@@ -4,13 +4,13 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use crate::runtime::pollable::Readiness;
+use crate::runtime::pollable::PollSignal;
 use crate::sync::{Mutex, Receiver, unbounded};
 
 /// A file descriptor and a channel, each of which exists only once the application asks for it.
 #[derive(Default)]
 pub(super) struct Wakeup {
-    pub(super) descriptor: OnceLock<Arc<Readiness>>,
+    pub(super) descriptor: OnceLock<Arc<PollSignal>>,
     /// Sends to the channel. It is a closure, so that only applications that use it link its code.
     signal: Mutex<Option<Box<dyn Fn() + Send>>>,
     /// Spares the publisher the lock. The flags aren't modeled for Shuttle, whose exhaustive search

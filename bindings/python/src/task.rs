@@ -4,7 +4,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use grapevine::support::Readiness;
+use grapevine::support::PollSignal;
 use grapevine::{Error, Pollable};
 use grapevine_embed::host;
 use pyo3::exceptions::{PyRecursionError, PyValueError};
@@ -67,14 +67,14 @@ pub(crate) struct Completions(Owned<Pollable<Queue>>);
 
 struct Queue {
     ended: Mutex<Vec<u64>>,
-    readiness: Arc<Readiness>,
+    readiness: Arc<PollSignal>,
 }
 
 #[pymethods]
 impl Completions {
     #[new]
     fn new() -> Result<Completions> {
-        let readiness = Arc::new(Readiness::new()?);
+        let readiness = Arc::new(PollSignal::new()?);
         let queue = Queue { ended: Mutex::default(), readiness: readiness.clone() };
         Ok(Completions(Owned::new(Pollable::new(queue, readiness))))
     }

@@ -9,23 +9,23 @@ use grapevine::{
 use crate::client::directory::{Advertisement, EXTENSION, KEY, PATTERNS};
 use crate::config::{ServiceConfig, config};
 use crate::pattern::Pattern;
-use crate::shared::Shared;
+use crate::runtime::Runtime;
 use crate::sync::select;
 
 /// Publishes the patterns that other nodes can call now.
-pub(super) fn publish(shared: &Shared) -> Result<(), Error> {
-    let Some(addr) = shared.advertised() else { return Ok(()) };
-    if shared.is_withdrawn() {
+pub(super) fn publish(runtime: &Runtime) -> Result<(), Error> {
+    let Some(addr) = runtime.advertised() else { return Ok(()) };
+    if runtime.is_withdrawn() {
         return Ok(());
     }
-    let patterns: Vec<String> = shared.offered().iter().map(Pattern::to_string).collect();
+    let patterns: Vec<String> = runtime.offered().iter().map(Pattern::to_string).collect();
     if patterns.len() > PATTERNS {
         let problem = format!(
             "a service can publish at most {PATTERNS} patterns; use fewer actions or `pins`"
         );
         return Err(config("pattern", problem));
     }
-    let extension = shared.extension.lock();
+    let extension = runtime.extension.lock();
     let Some(extension) = extension.as_ref() else { return Ok(()) };
     if patterns.is_empty() {
         return extension.delete();
@@ -42,7 +42,7 @@ pub(super) fn take_place(node: &Node) -> Result<Extension, Error> {
     Err(config("node", problem.to_owned()))
 }
 
-/// Returns the address for calls as far as the settings determine it; see [`Shared::advertised`].
+/// Returns the address for calls as far as the settings determine it; see [`Runtime::advertised`].
 pub(super) fn configured(settings: &ServiceConfig, bound: SocketAddr) -> SocketAddr {
     let mut addr = settings.advertise.unwrap_or(bound);
     if addr.port() == 0 {
@@ -67,46 +67,46 @@ pub(super) fn membership() -> EventFilter {
 }
 
 /// Watches other nodes' actions until this node stops or the service is closed.
-pub(super) fn watch(events: &Subscription, shared: &Shared) {
-    let node = &shared.node;
+pub(super) fn watch(events: &Subscription, runtime: &Runtime) {
+    let node = &runtime.node;
     let mut published_as = None;
-    shared.directory.refresh_all(node);
+    runtime.directory.refresh_all(node);
     loop {
         let event = select! {
             recv(events.readable()) -> _ => events.try_recv(),
-            recv(shared.ended) -> _ => return,
+            recv(runtime.ended) -> _ => return,
         };
         // If this node's address changes, we see an update to its own entry.
         let me = node.addr();
         if published_as != Some(me) {
             published_as = Some(me);
-            publish_again(shared);
+            publish_again(runtime);
         }
         match event {
             Ok(Event::Stopped { .. }) | Err(TryRecvError::Disconnected) => break,
             Err(TryRecvError::Empty) => {}
             Ok(Event::Missed { .. }) => {
                 events.skip_waiting();
-                shared.directory.refresh_all(node);
+                runtime.directory.refresh_all(node);
             }
             Ok(event) => {
                 if let Some(peer) = event.peer()
                     && peer != me
                 {
-                    shared.directory.refresh(node, peer);
+                    runtime.directory.refresh(node, peer);
                 }
             }
         }
     }
     // A stopped node receives no updates, so the directory would be out of date.
-    shared.directory.close();
+    runtime.directory.close();
 }
 
-pub(super) fn publish_again(shared: &Shared) {
-    let _publishing = shared.publishing.lock();
-    if shared.is_closed() {
+pub(super) fn publish_again(runtime: &Runtime) {
+    let _publishing = runtime.publishing.lock();
+    if runtime.is_closed() {
         return;
     }
     // The same patterns were published before, so this fails only if the node has stopped.
-    let _ = publish(shared);
+    let _ = publish(runtime);
 }

@@ -17,8 +17,8 @@ use crate::config::{LONGEST, ServiceConfig, config};
 use crate::error::{ActError, Failure};
 use crate::message::IntoMessage;
 use crate::pattern::{IntoPattern, Pattern};
+use crate::runtime::Runtime;
 use crate::server::{Connections, Server, ServerKind};
-use crate::shared::Shared;
 use crate::stats::{ServiceStats, read};
 use crate::sync::{self, Receiver, bounded};
 use crate::threads;
@@ -61,7 +61,7 @@ pub(super) enum IfServed {
 }
 
 struct Inner {
-    shared: Arc<Shared>,
+    runtime: Arc<Runtime>,
     /// One for each address that accepts calls.
     servers: Vec<Server>,
     connections: Arc<Connections>,
@@ -109,8 +109,8 @@ impl Service {
         let addr = bound_addr(&bound.servers, ServerKind::Cluster)
             .map(|addr| cluster::configured(&config, addr));
         let extension = if addr.is_some() { Some(cluster::take_place(node)?) } else { None };
-        let shared = Arc::new(Shared::new(node.clone(), extension, addr, config));
-        let watched = shared.clone();
+        let runtime = Arc::new(Runtime::new(node.clone(), extension, addr, config));
+        let watched = runtime.clone();
         let events = node.subscribe(cluster::membership());
         let (is_running, directory_ended) = bounded::<()>(0);
         let watch = move || {
@@ -119,27 +119,27 @@ impl Service {
             drop(is_running);
         };
         if let Err(error) = threads::spawn("directory", watch) {
-            close(&shared, &[], &bound.connections);
+            close(&runtime, &[], &bound.connections);
             return Err(Error::Thread(error));
         }
         let Bound { servers, connections } = bound;
         for server in &servers {
-            if let Err(error) = server.start(&shared) {
-                close(&shared, &servers, &connections);
+            if let Err(error) = server.start(&runtime) {
+                close(&runtime, &servers, &connections);
                 return Err(Error::Thread(error));
             }
         }
-        log_address(&shared);
+        log_address(&runtime);
         let calls = bound_addr(&servers, ServerKind::Cluster).map(Listener::Calls);
         let plain = bound_addr(&servers, ServerKind::Plain).map(Listener::PlainCalls);
         let _listeners = [calls, plain].map(|listener| Some(listener?.register(node)));
-        let inner = Inner { shared, servers, connections, directory_ended, _listeners };
+        let inner = Inner { runtime, servers, connections, directory_ended, _listeners };
         Ok(Service { inner: Arc::new(inner) })
     }
 
     /// Returns the node that this service runs on.
     pub fn node(&self) -> &Node {
-        &self.inner.shared.node
+        &self.inner.runtime.node
     }
 
     /// Returns the address that this service listens on, if any.
@@ -192,13 +192,13 @@ impl Service {
     {
         let pattern =
             pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
-        let shared = self.shared();
-        let action = Action::with_handler(handler, &shared.pools, &shared.config);
+        let runtime = self.runtime();
+        let action = Action::with_handler(handler, &runtime.pools, &runtime.config);
         self.add_action(pattern, action, IfServed::Replace)
     }
 
-    pub(super) fn shared(&self) -> &Arc<Shared> {
-        &self.inner.shared
+    pub(super) fn runtime(&self) -> &Arc<Runtime> {
+        &self.inner.runtime
     }
 
     pub(super) fn add_action(
@@ -207,33 +207,33 @@ impl Service {
         action: Arc<Action>,
         if_served: IfServed,
     ) -> Result<(), Error> {
-        let shared = &self.inner.shared;
-        let publishing = shared.publishing.lock();
-        if shared.is_closed() {
+        let runtime = &self.inner.runtime;
+        let publishing = runtime.publishing.lock();
+        if runtime.is_closed() {
             return Err(Error::Stopped);
         }
-        if if_served == IfServed::Refuse && shared.actions.contains(&pattern) {
+        if if_served == IfServed::Refuse && runtime.actions.contains(&pattern) {
             return Err(Error::AlreadyServed(pattern.to_string()));
         }
-        let replaced = shared.actions.add(pattern.clone(), action);
-        let published = if shared.actions.len() <= PATTERNS {
-            cluster::publish(shared)
+        let replaced = runtime.actions.add(pattern.clone(), action);
+        let published = if runtime.actions.len() <= PATTERNS {
+            cluster::publish(runtime)
         } else {
             Err(config("pattern", format!("a service can have at most {PATTERNS} actions")))
         };
         let unused = match (&published, replaced) {
             (Ok(()), replaced) => replaced,
             // The new list could not be published, so undo the change.
-            (Err(_), Some(replaced)) => shared.actions.add(pattern, replaced),
-            (Err(_), None) => shared.actions.remove(&pattern),
+            (Err(_), Some(replaced)) => runtime.actions.add(pattern, replaced),
+            (Err(_), None) => runtime.actions.remove(&pattern),
         };
         // Unlock first, because the values that a handler owns may use the service when dropped.
         drop(publishing);
         drop(unused);
         if published.is_ok() {
-            shared.warn_unless_listening();
+            runtime.warn_unless_listening();
         }
-        shared.directory.notify_changed();
+        runtime.directory.notify_changed();
         published
     }
 
@@ -245,7 +245,7 @@ impl Service {
     pub fn remove(&self, pattern: impl IntoPattern) -> Result<bool, Error> {
         let pattern =
             pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
-        remove_action(&self.inner.shared, &pattern)
+        remove_action(&self.inner.runtime, &pattern)
     }
 
     /// Calls the action that matches a message, and waits for the result.
@@ -276,7 +276,7 @@ impl Service {
 
     /// Starts building a call with custom options. Finish it with [`Call::send`].
     pub fn call(&self, message: impl IntoMessage) -> Call<'_> {
-        Call::new(&self.inner.shared, message.into_message())
+        Call::new(&self.inner.runtime, message.into_message())
     }
 
     /// Adds a service outside the cluster, such as a Seneca service, as a provider for messages
@@ -291,7 +291,7 @@ impl Service {
         let pin = pin.into_pattern().map_err(|error| config("pin", error.to_string()))?;
         ServiceConfig { clients: vec![(addr.to_owned(), pin.clone())], ..ServiceConfig::default() }
             .check()?;
-        if self.inner.shared.directory.add_client(addr, &pin) {
+        if self.inner.runtime.directory.add_client(addr, &pin) {
             Ok(())
         } else {
             Err(Error::Stopped)
@@ -305,9 +305,9 @@ impl Service {
     /// # Errors
     /// Returns the same errors as [`Node::wait_joined`].
     pub fn wait_joined(&self, timeout: Duration) -> Result<(), Error> {
-        let shared = &self.inner.shared;
-        shared.node.wait_joined(timeout)?;
-        shared.directory.refresh_all(&shared.node);
+        let runtime = &self.inner.runtime;
+        runtime.node.wait_joined(timeout)?;
+        runtime.directory.refresh_all(&runtime.node);
         Ok(())
     }
 
@@ -331,14 +331,14 @@ impl Service {
         let message = message.into_message()?;
         let now = sync::now();
         let deadline = now.checked_add(timeout).unwrap_or_else(|| now + LONGEST);
-        let shared = &self.inner.shared;
-        let is_here = || shared.actions.find(&message, &[]).is_some();
-        if shared.directory.wait_for(&message, deadline, || is_here() || is_canceled())
+        let runtime = &self.inner.runtime;
+        let is_here = || runtime.actions.find(&message, &[]).is_some();
+        if runtime.directory.wait_for(&message, deadline, || is_here() || is_canceled())
             && !is_canceled()
         {
             return Ok(());
         }
-        if shared.is_closed() || shared.node.ensure_running().is_err() {
+        if runtime.is_closed() || runtime.node.ensure_running().is_err() {
             return Err(ActError::Stopped);
         }
         Err(ActError::NotFound { message: message.shown() })
@@ -347,29 +347,29 @@ impl Service {
     /// Makes the threads that wait for an action or for the node check again. Not public API.
     #[doc(hidden)]
     pub fn wake_waiters(&self) {
-        self.inner.shared.directory.notify_changed();
+        self.inner.runtime.directory.notify_changed();
     }
 
     /// Returns the patterns of this service's own actions.
     pub fn patterns(&self) -> Vec<Pattern> {
-        self.inner.shared.actions.patterns()
+        self.inner.runtime.actions.patterns()
     }
 
     /// Returns all known providers and their patterns, including this node, sorted by address.
     pub fn services(&self) -> Vec<ServiceInfo> {
-        let shared = &self.inner.shared;
-        if shared.node.health().is_ready() {
+        let runtime = &self.inner.runtime;
+        if runtime.node.health().is_ready() {
             // The directory may be a moment behind a join that has just finished.
-            let _ = shared.wait_joined(Duration::ZERO);
+            let _ = runtime.wait_joined(Duration::ZERO);
         }
-        let mut services = shared.directory.services();
-        let patterns = shared.offered();
-        if let Some(addr) = shared.advertised()
+        let mut services = runtime.directory.services();
+        let patterns = runtime.offered();
+        if let Some(addr) = runtime.advertised()
             && !patterns.is_empty()
         {
             services.push(ServiceInfo {
-                peer: Some(shared.node.addr()),
-                name: Some(shared.node.name()),
+                peer: Some(runtime.node.addr()),
+                name: Some(runtime.node.name()),
                 addr: addr.to_string(),
                 patterns,
             });
@@ -380,13 +380,13 @@ impl Service {
 
     /// Subscribes to changes in the actions that other nodes offer.
     pub fn subscribe(&self) -> Subscription<ServiceEvent> {
-        self.inner.shared.directory.subscribe()
+        self.inner.runtime.directory.subscribe()
     }
 
     /// Returns a snapshot of this service's statistics.
     pub fn stats(&self) -> ServiceStats {
-        let shared = &self.inner.shared;
-        let counters = &shared.counters;
+        let runtime = &self.inner.runtime;
+        let counters = &runtime.counters;
         ServiceStats {
             calls: read(&counters.calls),
             call_errors: read(&counters.call_errors),
@@ -397,10 +397,10 @@ impl Service {
             request_errors: read(&counters.request_errors),
             requests_expired: read(&counters.requests_expired),
             request_time: counters.request_time.latency(),
-            queue: shared.pools.all().iter().map(|pool| pool.waiting()).sum(),
+            queue: runtime.pools.all().iter().map(|pool| pool.waiting()).sum(),
             connections: self.inner.connections.number(),
             refused: counters.refused(),
-            providers: shared.directory.stats(),
+            providers: runtime.directory.stats(),
         }
     }
 
@@ -421,16 +421,16 @@ impl Service {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn drain(&self, timeout: Duration) -> bool {
-        let shared = &self.inner.shared;
+        let runtime = &self.inner.runtime;
         let begun = sync::now();
         {
-            let _publishing = shared.publishing.lock();
+            let _publishing = runtime.publishing.lock();
             // If this service is closed, the published actions may belong to its successor.
-            if !shared.is_closed() {
-                shared.withdraw();
+            if !runtime.is_closed() {
+                runtime.withdraw();
             }
         }
-        shared.stop_lingering();
+        runtime.stop_lingering();
         let drained = self.wait_until_quiet(begun, timeout);
         self.close();
         drained
@@ -439,23 +439,23 @@ impl Service {
     /// Waits until there has been no call for [`QUIET_TIME`]. Returns `false` if the service is
     /// closed first, or if `timeout` has passed since `begun`.
     fn wait_until_quiet(&self, begun: Instant, timeout: Duration) -> bool {
-        let shared = &self.inner.shared;
-        let mut requests_before = read(&shared.counters.requests);
+        let runtime = &self.inner.runtime;
+        let mut requests_before = read(&runtime.counters.requests);
         let mut quiet_since = begun;
         loop {
             let now = sync::now();
             if now - begun >= UNREAD_TIME {
                 // The only thread that reads an inbox may be this one.
-                for inbox in shared.inboxes() {
+                for inbox in runtime.inboxes() {
                     if inbox.is_unread_since(now - UNREAD_TIME) {
                         inbox.close();
                     }
                 }
             }
-            for pool in shared.pools.all() {
+            for pool in runtime.pools.all() {
                 pool.remove_expired();
             }
-            let requests = read(&shared.counters.requests);
+            let requests = read(&runtime.counters.requests);
             if requests != requests_before || self.is_busy() {
                 requests_before = requests;
                 quiet_since = now;
@@ -463,17 +463,17 @@ impl Service {
             if now - quiet_since >= QUIET_TIME {
                 return true;
             }
-            if shared.is_closed() || now - begun >= timeout {
+            if runtime.is_closed() || now - begun >= timeout {
                 return false;
             }
-            let _ = shared.ended.recv_timeout(DRAIN_PERIOD);
+            let _ = runtime.ended.recv_timeout(DRAIN_PERIOD);
         }
     }
 
     /// Returns whether a call is in progress, or data is still being sent.
     fn is_busy(&self) -> bool {
-        let Inner { shared, connections, .. } = &*self.inner;
-        shared.has_pending() || connections.are_sending() || shared.directory.is_sending()
+        let Inner { runtime, connections, .. } = &*self.inner;
+        runtime.has_pending() || connections.are_sending() || runtime.directory.is_sending()
     }
 
     /// [Drains](Service::drain) the service, and then [leaves](Node::leave) the cluster. A quarter
@@ -494,10 +494,10 @@ impl Service {
     /// Closes the service before a leave, and returns the part of `timeout` that is left for that.
     fn finish_calls(&self, timeout: Duration) -> Result<Duration, Error> {
         let begun = sync::now();
-        let shared = self.shared();
+        let runtime = self.runtime();
         let leaving_time = LEAVING_TIME.min(timeout / 4);
         self.node().ensure_running()?;
-        let is_in_use = shared.has_pending() || read(&shared.counters.requests) > 0;
+        let is_in_use = runtime.has_pending() || read(&runtime.counters.requests) > 0;
         if is_in_use {
             self.drain(timeout - leaving_time);
         } else {
@@ -519,10 +519,10 @@ impl Service {
 
 impl std::fmt::Debug for Service {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let shared = &self.inner.shared;
+        let runtime = &self.inner.runtime;
         f.debug_struct("Service")
-            .field("node", &shared.node)
-            .field("addr", &shared.advertised())
+            .field("node", &runtime.node)
+            .field("addr", &runtime.advertised())
             .finish_non_exhaustive()
     }
 }
@@ -535,22 +535,22 @@ impl Drop for Inner {
 
 impl Inner {
     fn close(&self) {
-        close(&self.shared, &self.servers, &self.connections);
+        close(&self.runtime, &self.servers, &self.connections);
         // That thread's handle would keep a dropped node running. In a forked child, nothing
         // was closed, and there is no thread to wait for.
-        if self.shared.is_closed() {
+        if self.runtime.is_closed() {
             let _ = self.directory_ended.recv_timeout(threads::CLOSING_TIME);
         }
     }
 }
 
-pub(super) fn remove_action(shared: &Shared, pattern: &Pattern) -> Result<bool, Error> {
-    let publishing = shared.publishing.lock();
-    if shared.is_closed() {
+pub(super) fn remove_action(runtime: &Runtime, pattern: &Pattern) -> Result<bool, Error> {
+    let publishing = runtime.publishing.lock();
+    if runtime.is_closed() {
         return Err(Error::Stopped);
     }
-    let removed = shared.actions.remove(pattern);
-    let published = if removed.is_some() { cluster::publish(shared) } else { Ok(()) };
+    let removed = runtime.actions.remove(pattern);
+    let published = if removed.is_some() { cluster::publish(runtime) } else { Ok(()) };
     // Unlock before the removed handler is dropped.
     drop(publishing);
     published?;
@@ -561,9 +561,9 @@ fn bound_addr(servers: &[Server], kind: ServerKind) -> Option<SocketAddr> {
     servers.iter().find(|server| server.kind == kind).map(|server| server.bound)
 }
 
-fn log_address(shared: &Shared) {
-    let Some(addr) = shared.advertised() else { return };
-    let peer = shared.node.addr();
+fn log_address(runtime: &Runtime) {
+    let Some(addr) = runtime.advertised() else { return };
+    let peer = runtime.node.addr();
     log::info!("node {peer} accepts calls at {addr}");
     if addr.ip().is_loopback() && !peer.socket_addr().ip().is_loopback() {
         log::warn!(
@@ -573,44 +573,44 @@ fn log_address(shared: &Shared) {
     }
 }
 
-fn close(shared: &Shared, servers: &[Server], connections: &Connections) {
-    if matches!(shared.node.ensure_running(), Err(Error::Forked)) {
+fn close(runtime: &Runtime, servers: &[Server], connections: &Connections) {
+    if matches!(runtime.node.ensure_running(), Err(Error::Forked)) {
         // The sockets are shared with the parent process, where the service is still running.
         return;
     }
-    let publishing = shared.publishing.lock();
-    if !shared.close() {
+    let publishing = runtime.publishing.lock();
+    if !runtime.close() {
         return;
     }
-    shared.withdraw();
+    runtime.withdraw();
     // Another service may now accept calls on this node.
-    *shared.extension.lock() = None;
+    *runtime.extension.lock() = None;
     drop(publishing);
     // Refuse queued calls while the connections are still open, so that they can fail over.
-    for pool in shared.pools.all() {
+    for pool in runtime.pools.all() {
         pool.close();
     }
-    shared.stop_lingering();
-    close_inboxes(shared);
+    runtime.stop_lingering();
+    close_inboxes(runtime);
     for server in servers {
         server.stop_listening();
     }
-    connections.close(shared);
-    shared.directory.close();
-    shared.actions.clear();
+    connections.close(runtime);
+    runtime.directory.close();
+    runtime.actions.clear();
 }
 
 /// Closes all inboxes, and gives the calls that waited in them time to send their errors.
-fn close_inboxes(shared: &Shared) {
+fn close_inboxes(runtime: &Runtime) {
     let mut had_calls = false;
-    for inbox in shared.inboxes() {
+    for inbox in runtime.inboxes() {
         if inbox.close() {
             had_calls = true;
         }
     }
     if had_calls {
         let deadline = sync::now() + REFUSING_TIME;
-        while shared.has_pending() && sync::now() < deadline {
+        while runtime.has_pending() && sync::now() < deadline {
             sync::thread::sleep(DRAIN_PERIOD);
         }
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::RecvTimeoutError;
-use grapevine::support::Readiness;
+use grapevine::support::PollSignal;
 use grapevine::{Error, Pollable};
 use serde_json::value::RawValue;
 
@@ -21,7 +21,7 @@ use crate::error::Failure;
 use crate::handle::{IfServed, Service, remove_action};
 use crate::lock::Mutex;
 use crate::pattern::{IntoPattern, Pattern};
-use crate::shared::Shared;
+use crate::runtime::Runtime;
 use crate::threads;
 
 /// The longest that a pattern stays on offer without an inbox.
@@ -81,10 +81,10 @@ impl Service {
     }
 
     fn inbox_with(&self, queue: Arc<Queue>) -> Inbox {
-        let mut inboxes = self.shared().inboxes.lock();
+        let mut inboxes = self.runtime().inboxes.lock();
         inboxes.retain(|inbox| inbox.strong_count() > 0);
         inboxes.push(Arc::downgrade(&queue));
-        if self.shared().is_closed() {
+        if self.runtime().is_closed() {
             queue.close();
         }
         Inbox { service: self.clone(), queue, patterns: Mutex::default() }
@@ -93,13 +93,13 @@ impl Service {
     /// Returns the context of the call with this [ID](Context::id), if it is waiting in an inbox.
     #[doc(hidden)]
     pub fn context(&self, id: u64) -> Option<Context> {
-        self.shared().inboxes().iter().find_map(|inbox| inbox.context(id))
+        self.runtime().inboxes().iter().find_map(|inbox| inbox.context(id))
     }
 
     /// Returns whether any incoming or outgoing call is in progress.
     #[doc(hidden)]
     pub fn has_calls(&self) -> bool {
-        self.shared().has_pending() || self.shared().inboxes().iter().any(|inbox| inbox.len() > 0)
+        self.runtime().has_pending() || self.runtime().inboxes().iter().any(|inbox| inbox.len() > 0)
     }
 }
 
@@ -114,8 +114,8 @@ impl Inbox {
         let pattern =
             pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
         let mut patterns = self.patterns.lock();
-        let mut groups = self.service.shared().groups.lock();
-        if self.service.shared().is_closed() {
+        let mut groups = self.service.runtime().groups.lock();
+        if self.service.runtime().is_closed() {
             return Err(Error::Stopped);
         }
         self.queue.set_withdrawn(false);
@@ -124,14 +124,14 @@ impl Inbox {
                 let was_offered = group.get().is_offered_to(None);
                 group.get().add(&self.queue, timeout);
                 if !was_offered {
-                    cluster::publish_again(self.service.shared());
-                    self.service.shared().directory.notify_changed();
+                    cluster::publish_again(self.service.runtime());
+                    self.service.runtime().directory.notify_changed();
                 }
             }
             Entry::Vacant(place) => {
                 let group = Arc::new(Group::default());
                 group.add(&self.queue, timeout);
-                let Shared { pools, config, .. } = &**self.service.shared();
+                let Runtime { pools, config, .. } = &**self.service.runtime();
                 let action = Action::with_inboxes(group.clone(), pools, config);
                 self.service.add_action(pattern.clone(), action, IfServed::Refuse)?;
                 place.insert(group);
@@ -160,7 +160,7 @@ impl Inbox {
             None => patterns.iter().cloned().collect(),
         };
         for pattern in &withdrawn {
-            withdraw(self.service.shared(), pattern, &self.queue, linger.min(MAX_LINGER), keep);
+            withdraw(self.service.runtime(), pattern, &self.queue, linger.min(MAX_LINGER), keep);
             if keep == Keep::Nothing {
                 patterns.remove(pattern);
             }
@@ -217,7 +217,7 @@ impl Inbox {
     /// # Errors
     /// Fails if the process has too many open files.
     pub fn pollable(self) -> std::io::Result<Pollable<Self>> {
-        let new = Arc::new(Readiness::new()?);
+        let new = Arc::new(PollSignal::new()?);
         let readiness = self.queue.readiness.get_or_init(|| new).clone();
         self.queue.update_readiness();
         Ok(Pollable::new(self, readiness))
@@ -225,46 +225,46 @@ impl Inbox {
 }
 
 fn withdraw(
-    shared: &Arc<Shared>,
+    runtime: &Arc<Runtime>,
     pattern: &Pattern,
     queue: &Arc<Queue>,
     linger: Duration,
     keep: Keep,
 ) {
-    let Some(group) = shared.groups.lock().get(pattern).cloned() else { return };
+    let Some(group) = runtime.groups.lock().get(pattern).cloned() else { return };
     let needs_timer = group.remove(queue, linger, keep);
-    if needs_timer && start_linger_timer(shared.clone(), pattern.clone(), group.clone()).is_err() {
+    if needs_timer && start_linger_timer(runtime.clone(), pattern.clone(), group.clone()).is_err() {
         group.stop_lingering();
     }
-    remove_if_unused(shared, pattern);
+    remove_if_unused(runtime, pattern);
 }
 
 /// Starts a thread that removes the pattern after it has lingered, unless an inbox took over.
 fn start_linger_timer(
-    shared: Arc<Shared>,
+    runtime: Arc<Runtime>,
     pattern: Pattern,
     group: Arc<Group>,
 ) -> std::io::Result<()> {
     threads::spawn("linger", move || {
         while let Some(left) = group.timer_waits_for()
-            && !shared.is_closed()
+            && !runtime.is_closed()
         {
-            let _ = shared.ended.recv_timeout(left);
+            let _ = runtime.ended.recv_timeout(left);
         }
-        remove_if_unused(&shared, &pattern);
+        remove_if_unused(&runtime, &pattern);
     })
 }
 
-fn remove_if_unused(shared: &Shared, pattern: &Pattern) {
-    let mut groups = shared.groups.lock();
+fn remove_if_unused(runtime: &Runtime, pattern: &Pattern) {
+    let mut groups = runtime.groups.lock();
     let Some(group) = groups.get(pattern) else { return };
     if group.is_unused() {
         groups.remove(pattern);
         // A closed service offers nothing anyway.
-        let _ = remove_action(shared, pattern);
+        let _ = remove_action(runtime, pattern);
     } else if !group.is_offered_to(None) {
         // Only draining inboxes are left, which other nodes can't call.
-        cluster::publish_again(shared);
+        cluster::publish_again(runtime);
     }
 }
 

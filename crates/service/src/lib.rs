@@ -72,7 +72,7 @@ mod net;
 mod answers;
 mod actions;
 mod client;
-mod shared;
+mod runtime;
 // Outgoing and incoming calls.
 mod local;
 mod call;

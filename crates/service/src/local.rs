@@ -9,8 +9,8 @@ use crate::error::{ActError, code};
 use crate::lock::Oneshot;
 use crate::net::budget::Reservation;
 use crate::pool::{Admission, Task};
+use crate::runtime::{Pending, Runtime};
 use crate::seneca::{Mode, Outcome};
-use crate::shared::{Pending, Shared};
 use crate::stats::count;
 use crate::sync;
 
@@ -20,7 +20,7 @@ const MESSAGE_TIME: Duration = Duration::from_secs(600);
 
 /// A call to local handlers.
 pub(crate) struct LocalCall<'a> {
-    pub(crate) shared: &'a Arc<Shared>,
+    pub(crate) runtime: &'a Arc<Runtime>,
     pub(crate) message: &'a Arc<str>,
     pub(crate) metadata: &'a Metadata,
     pub(crate) mode: Mode,
@@ -70,7 +70,7 @@ impl LocalCall<'_> {
             origin: self.origin.clone(),
             caller: self.caller,
             outcome: outcome.clone(),
-            pending: Pending::begin(self.shared),
+            pending: Pending::begin(self.runtime),
         };
         let task =
             Task::new(self.deadline, self.message.len(), move |admission| job.run(admission));
@@ -112,7 +112,7 @@ struct Job {
 impl Job {
     fn run(self, admission: Admission) {
         match admission {
-            Admission::Refused => self.outcome.give(Err(self.pending.shared.overloaded())),
+            Admission::Refused => self.outcome.give(Err(self.pending.runtime.overloaded())),
             // The caller has given up.
             Admission::Expired => {}
             Admission::Granted if self.mode.is_tell() => self.run_message(),
@@ -131,7 +131,7 @@ impl Job {
             return;
         }
         let Err(error) = outcome else { return };
-        let counters = &self.pending.shared.counters;
+        let counters = &self.pending.runtime.counters;
         if let Origin::Remote { .. } = self.origin {
             count(&counters.request_errors);
         }

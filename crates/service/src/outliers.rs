@@ -86,7 +86,7 @@ pub(crate) struct Health {
 
 #[derive(Clone, Copy, Default)]
 struct State {
-    window: Window,
+    window: Tally,
     last_call: Option<Instant>,
     ejection: Option<Ejection>,
     /// The length of the latest ejection. It doubles until the candidate has done well for a while.
@@ -102,7 +102,7 @@ struct Ejection {
 
 /// The outcomes of recent calls, one bit each. The lowest bit is the latest call.
 #[derive(Clone, Copy, Default)]
-struct Window {
+struct Tally {
     calls: u32,
     /// Includes timeouts.
     failures: u64,
@@ -137,7 +137,7 @@ impl Health {
         let mut state = self.state.lock();
         if let Some(ejection) = state.ejection {
             let is_probe = begun >= ejection.since;
-            let is_no_worse = verdict == Verdict::Success || peers.iter().all(Window::is_failing);
+            let is_no_worse = verdict == Verdict::Success || peers.iter().all(Tally::is_failing);
             if is_probe && is_no_worse {
                 *state = State { period: state.period, restored_at: Some(now), ..State::default() };
             }
@@ -146,7 +146,7 @@ impl Health {
         state.window = state.recent(now).with(verdict);
         state.last_call = Some(now);
         // Leave out peers that have never succeeded, because they would cover for each other.
-        let peers: Vec<Window> = peers.into_iter().filter(|peer| !peer.has_only_failed()).collect();
+        let peers: Vec<Tally> = peers.into_iter().filter(|peer| !peer.has_only_failed()).collect();
         let is_failing = !self.ignores_errors && state.window.fails_unlike(&peers);
         let is_outlier = is_failing || state.window.hangs_unlike(&peers);
         if is_outlier {
@@ -169,7 +169,7 @@ impl Health {
         *self.state.lock()
     }
 
-    fn windows_of_others(&self, all: &[Arc<Health>], now: Instant) -> Vec<Window> {
+    fn windows_of_others(&self, all: &[Arc<Health>], now: Instant) -> Vec<Tally> {
         let others = all.iter().map(Arc::as_ref).filter(|other| !std::ptr::eq(*other, self));
         windows(others, now)
     }
@@ -187,7 +187,7 @@ pub(crate) fn prefer<T>(
         return;
     }
     let preferred = windows(candidates.iter().filter(|it| is_preferred(it)).map(&health), now);
-    let is_doubtful = preferred.iter().all(Window::is_doubtful);
+    let is_doubtful = preferred.iter().all(Tally::is_doubtful);
     if is_doubtful {
         let others = windows(candidates.iter().filter(|it| !is_preferred(it)).map(&health), now);
         let theirs = failure_rate(&others);
@@ -220,19 +220,19 @@ pub(crate) fn remove_ejected<T>(
 }
 
 /// Returns the recent calls of the candidates that are not ejected.
-fn windows<'a>(candidates: impl Iterator<Item = &'a Health>, now: Instant) -> Vec<Window> {
+fn windows<'a>(candidates: impl Iterator<Item = &'a Health>, now: Instant) -> Vec<Tally> {
     let states = candidates.map(Health::state);
     states.filter(|state| state.ejection.is_none()).map(|state| state.recent(now)).collect()
 }
 
-fn failure_rate(windows: &[Window]) -> Rate {
-    windows.iter().map(Window::failure_rate).fold(Rate::default(), Rate::plus)
+fn failure_rate(windows: &[Tally]) -> Rate {
+    windows.iter().map(Tally::failure_rate).fold(Rate::default(), Rate::plus)
 }
 
 impl State {
-    fn recent(&self, now: Instant) -> Window {
+    fn recent(&self, now: Instant) -> Tally {
         let is_recent = self.last_call.is_some_and(|last| now < last + MEMORY);
-        if is_recent { self.window } else { Window::default() }
+        if is_recent { self.window } else { Tally::default() }
     }
 
     fn eject(&mut self, now: Instant) {
@@ -254,9 +254,9 @@ impl State {
     }
 }
 
-impl Window {
-    fn with(self, verdict: Verdict) -> Window {
-        let mut next = Window {
+impl Tally {
+    fn with(self, verdict: Verdict) -> Tally {
+        let mut next = Tally {
             calls: (self.calls + 1).min(WINDOW),
             failures: self.failures << 1,
             timeouts: self.timeouts << 1,
@@ -290,11 +290,11 @@ impl Window {
         self.failures.count_ones() >= DOUBTFUL || self.timeouts.trailing_ones() >= STREAK
     }
 
-    fn fails_unlike(&self, peers: &[Window]) -> bool {
+    fn fails_unlike(&self, peers: &[Tally]) -> bool {
         // When all candidates start failing together, some windows fill up sooner than others, so
         // we also require a peer that is doing much better right now.
         let does_better =
-            |peer: &Window| peer.latest_failures().is_at_most_half_of(self.latest_failures());
+            |peer: &Tally| peer.latest_failures().is_at_most_half_of(self.latest_failures());
         self.failure_rate().exceeds(failure_rate(peers)) && peers.iter().any(does_better)
     }
 
@@ -305,9 +305,9 @@ impl Window {
 
     /// Each timeout costs a caller its whole deadline, so a streak of them is judged on its own,
     /// however well the candidate did before.
-    fn hangs_unlike(&self, peers: &[Window]) -> bool {
+    fn hangs_unlike(&self, peers: &[Tally]) -> bool {
         let streak = self.timeouts.trailing_ones();
-        let theirs = peers.iter().map(Window::timeout_rate).fold(Rate::default(), Rate::plus);
+        let theirs = peers.iter().map(Tally::timeout_rate).fold(Rate::default(), Rate::plus);
         streak >= STREAK && Rate { bad: streak, calls: streak }.exceeds(theirs)
     }
 }

@@ -28,17 +28,17 @@ pub(super) const ANYONE: u32 = 0;
 pub(super) struct Contacts {
     /// The hashes of the configured seeds.
     seeds: Vec<u32>,
-    pending: VecDeque<Contact>,
+    pending: VecDeque<FirstContact>,
 }
 
 #[derive(Debug)]
-pub(super) struct Contact {
+pub(super) struct FirstContact {
     id: u32,
     pub(super) to: SocketAddr,
     pub(super) sent: Instant,
 }
 
-impl Contact {
+impl FirstContact {
     fn has_expired(&self, now: Instant) -> bool {
         now - self.sent > MAX_DELAY
     }
@@ -79,11 +79,11 @@ impl Contacts {
             self.pending.pop_front();
         }
         let id = anti_entropy::send_comparison(cx, &path);
-        self.pending.push_back(Contact { id, to, sent: cx.now });
+        self.pending.push_back(FirstContact { id, to, sent: cx.now });
     }
 
     /// Removes and returns the contact with this ID, so that only the first answer counts.
-    pub(super) fn take(&mut self, now: Instant, id: u32) -> Option<Contact> {
+    pub(super) fn take(&mut self, now: Instant, id: u32) -> Option<FirstContact> {
         let index = self.pending.iter().rposition(|contact| contact.id == id)?;
         self.pending.remove(index).filter(|contact| !contact.has_expired(now))
     }

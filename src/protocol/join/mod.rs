@@ -25,11 +25,11 @@ use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::listing;
 use crate::protocol::readiness::{self, Facts, Heard, Readiness, Role, Waited};
-use crate::protocol::state::{Member, Members};
+use crate::protocol::state::{Members, Peer};
 use crate::protocol::wire::{Header, Heartbeat, Retry};
 use crate::stats::Refusal;
 
-use contacts::{ANYONE, Contact, Contacts, as_seed, is_own_seed};
+use contacts::{ANYONE, Contacts, FirstContact, as_seed, is_own_seed};
 use progress::Join;
 use remembered::Remembered;
 pub(super) use seed::Answer;
@@ -247,7 +247,9 @@ impl Joiner {
 
     /// Handles the answer to the contact with this ID. Returns whether that contact was pending.
     pub(super) fn answered(&mut self, cx: &Context, id: u32, answer: &Answer) -> bool {
-        let Some(Contact { to, sent, .. }) = self.contacts.take(cx.now, id) else { return false };
+        let Some(FirstContact { to, sent, .. }) = self.contacts.take(cx.now, id) else {
+            return false;
+        };
         // A genuine echo was sent to this node's own port, and comes back immediately.
         let is_own_port =
             to.port() == cx.me().socket_addr().port() || to.port() == cx.config.bind.port();
@@ -577,7 +579,7 @@ impl Joiner {
     fn has_signs_of_a_cluster(&self, now: Instant, members: &Members) -> bool {
         // A visitor that has said goodbye since then explains the sign.
         let last_to_leave = members.in_state(MemberState::Left).last();
-        let last_leave = last_to_leave.and_then(|peer| members.get(*peer)).map(Member::since);
+        let last_leave = last_to_leave.and_then(|peer| members.get(*peer)).map(Peer::since);
         // A request to join is a sign too. If this node is one of its seeds, it only has to give
         // the others time to answer.
         let is_sign = |join: &Join| !join.is_seed() || !join.has_waited(now, members.me());

@@ -17,7 +17,7 @@ use crate::protocol::join::contacts::Contacts;
 use crate::protocol::join::seed::{Answer, Seed};
 use crate::protocol::membership;
 use crate::protocol::readiness::{Fetch, Waited};
-use crate::protocol::state::{Member, Members, Progress};
+use crate::protocol::state::{Members, Peer, Progress};
 use crate::protocol::wire::Heartbeat;
 
 /// The backoff after the first attempt. It doubles up to one interval.
@@ -362,6 +362,6 @@ impl Join {
 
 /// A live member whose map exceeds this node's limits, so that some entries were skipped.
 pub(super) fn over_limit(members: &Members) -> Option<PeerAddr> {
-    let is_over_limit = |peer: &PeerAddr| members.get(*peer).is_some_and(Member::is_over_limit);
+    let is_over_limit = |peer: &PeerAddr| members.get(*peer).is_some_and(Peer::is_over_limit);
     members.alive().iter().copied().find(is_over_limit)
 }

@@ -19,7 +19,7 @@ const BORROWED: &str = "borrowed ";
 #[derive(Debug)]
 pub(super) struct Remembered {
     /// The peers that were alive most recently come first.
-    peers: VecDeque<Peer>,
+    peers: VecDeque<RememberedPeer>,
     /// The index of the peer whose turn is next.
     turn: usize,
     loan: Option<Loan>,
@@ -41,7 +41,7 @@ impl Loan {
 }
 
 #[derive(Debug)]
-struct Peer {
+struct RememberedPeer {
     address: PeerAddr,
     name: Name,
     was_joined_by_hand: bool,
@@ -57,7 +57,7 @@ impl Remembered {
             let line = line.strip_prefix(JOINED_BY_HAND).unwrap_or(line);
             // A peer without a name goes by its address.
             let (address, name) = line.split_once(' ').unwrap_or((line, line));
-            peers.push_back(Peer {
+            peers.push_back(RememberedPeer {
                 address: address.parse()?,
                 name: Name::from(name),
                 was_joined_by_hand,
@@ -69,7 +69,7 @@ impl Remembered {
     /// Formats the list as one line per peer, with its address and name.
     pub(super) fn to_text(&self) -> String {
         let mut text = String::new();
-        for Peer { address, name, was_joined_by_hand } in &self.peers {
+        for RememberedPeer { address, name, was_joined_by_hand } in &self.peers {
             if *was_joined_by_hand {
                 text += JOINED_BY_HAND;
             }
@@ -113,7 +113,7 @@ impl Remembered {
             let name = members.name(address);
             let was_joined_by_hand = is_own_seed(members, me) && is_own_seed(members, address);
             self.peers.retain(|old| old.address != address && old.name != name);
-            self.peers.push_front(Peer { address, name, was_joined_by_hand });
+            self.peers.push_front(RememberedPeer { address, name, was_joined_by_hand });
         }
         self.peers.truncate(MAX_PEERS);
     }

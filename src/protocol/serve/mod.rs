@@ -17,7 +17,7 @@ use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::state::{Content, Entry, Members, ServedMap, ValueId, is_transient};
-use crate::protocol::transfer::{Name, Transfers};
+use crate::protocol::transfer::{Transfers, ValueKey};
 use crate::protocol::wire::{
     AnswerLimit, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Message, Packed,
     Packer, Piece, Pull,
@@ -67,7 +67,7 @@ enum Wanted {
 
 #[derive(Debug)]
 struct WantedValue {
-    name: Name,
+    name: ValueKey,
     value: ValueId,
     after: u64,
     /// Empty for the whole value.
@@ -78,7 +78,7 @@ struct WantedValue {
 #[derive(Debug)]
 struct ServedValue {
     at: Instant,
-    name: Name,
+    name: ValueKey,
     entry: Entry,
 }
 
@@ -178,7 +178,7 @@ impl Server {
         transfers: &Transfers,
     ) {
         let Fetch { id, limit, owner, generation, key, value, after, .. } = *fetch;
-        let name = Name { owner, generation, key: key.into() };
+        let name = ValueKey { owner, generation, key: key.into() };
         let wanted = WantedValue { name, value, after, ranges: fetch.ranges().flatten().collect() };
         let has_value = self.find(&cx.members, &wanted).is_some();
         let is_coming = transfers.can_promise(&cx.members, &wanted.name, &sender.path);

@@ -34,13 +34,13 @@ pub(crate) struct Receipts {
     asked: Option<PeerAddr>,
     attempts: u32,
     next_attempt: Instant,
-    departure: Option<Departure>,
+    departure: Option<Leaving>,
 }
 
 /// The state of a node that is about to leave. Earlier receipts don't count then, because their
 /// senders may be gone.
 #[derive(Debug, Default)]
-struct Departure {
+struct Leaving {
     /// A peer that stays has all changes up to this one.
     handed_over: u64,
     /// The peers that have everything, but are leaving too.

@@ -12,9 +12,9 @@ pub struct Contact {
     /// When the validation of the peer's address expires.
     pub validated_until: Instant,
     /// The requests that came from that address.
-    pub requests: Window,
+    pub requests: ReplayWindow,
     /// The requests that came from elsewhere, for example through NAT.
-    pub elsewhere: Option<Box<Window>>,
+    pub elsewhere: Option<Box<ReplayWindow>>,
     /// The UDP payload sent to the peer, in bytes.
     pub bytes_sent: u64,
     /// The UDP payload received from the peer, in bytes.
@@ -25,19 +25,19 @@ pub struct Contact {
 ///
 /// It is small because there is one for each peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Window {
+pub struct ReplayWindow {
     highest: u32,
     /// A bitmap of the 32 numbers below the highest, with the nearest in the lowest bit.
     below: u32,
 }
 
-impl Window {
+impl ReplayWindow {
     /// Records a number, and returns whether it is new. A number counts as a replay if it is below
     /// the window, or more than 16 below the first number ever seen.
     pub fn is_first(&mut self, number: u32) -> bool {
-        if *self == Window::default() {
+        if *self == ReplayWindow::default() {
             // Requests that were sent together can arrive in any order.
-            *self = Window { highest: number, below: u32::MAX << 16 };
+            *self = ReplayWindow { highest: number, below: u32::MAX << 16 };
             return true;
         }
         let ahead = number.wrapping_sub(self.highest).cast_signed();
@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn each_number_is_first_once_in_any_order() {
         for start in [1, 1_000, u32::MAX - 5] {
-            let mut window = Window::default();
+            let mut window = ReplayWindow::default();
             assert!(window.is_first(start));
             assert!(
                 !window.is_first(start) && !window.is_first(start.wrapping_sub(17)),

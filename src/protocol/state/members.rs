@@ -7,8 +7,8 @@ use crate::member::{MemberState, Name, PeerAddr};
 use crate::protocol::state::contact::Contact;
 use crate::protocol::state::entry::Entry;
 use crate::protocol::state::map::Map;
-use crate::protocol::state::member::Member;
 use crate::protocol::state::own::OwnMap;
+use crate::protocol::state::peer::Peer;
 use crate::protocol::state::progress::Progress;
 use crate::protocol::state::record::{Record, Software, Status};
 use crate::zone::Zone;
@@ -87,7 +87,7 @@ struct Slot {
     /// See [`live_hash`].
     hash: u64,
     /// Boxed, because an insertion moves all later slots.
-    member: Box<Member>,
+    member: Box<Peer>,
 }
 
 /// The part of a member that the indexes depend on.
@@ -200,14 +200,14 @@ impl Members {
     }
 
     /// Looks up a peer.
-    pub fn get(&self, peer: PeerAddr) -> Option<&Member> {
+    pub fn get(&self, peer: PeerAddr) -> Option<&Peer> {
         let index = self.search(peer).ok()?;
         Some(&self.peers[index].member)
     }
 
     /// A peer's state, as this node reports it.
     pub fn state(&self, peer: PeerAddr) -> Option<MemberState> {
-        self.get(peer).map(Member::state)
+        self.get(peer).map(Peer::state)
     }
 
     /// Whether this node reports a peer as alive.
@@ -216,11 +216,11 @@ impl Members {
     }
 
     /// Looks up a peer, provided that it has this generation and isn't forgotten.
-    pub fn of_generation(&self, peer: PeerAddr, generation: u64) -> Option<&Member> {
+    pub fn of_generation(&self, peer: PeerAddr, generation: u64) -> Option<&Peer> {
         self.unless_forgotten(peer).filter(|member| member.generation() == generation)
     }
 
-    fn unless_forgotten(&self, peer: PeerAddr) -> Option<&Member> {
+    fn unless_forgotten(&self, peer: PeerAddr) -> Option<&Peer> {
         self.get(peer).filter(|member| member.state() != MemberState::Forgotten)
     }
 
@@ -230,7 +230,7 @@ impl Members {
     }
 
     /// All peers in address order, forgotten ones included.
-    pub fn iter(&self) -> impl Iterator<Item = (PeerAddr, &Member)> {
+    pub fn iter(&self) -> impl Iterator<Item = (PeerAddr, &Peer)> {
         self.peers.iter().map(|slot| (slot.peer, &*slot.member))
     }
 
@@ -310,7 +310,7 @@ impl Members {
 
     /// Whether the application sees a member as alive under its name. It may be this node.
     pub fn is_listed_alive(&self, peer: PeerAddr) -> bool {
-        let listed = self.get(peer).map(Member::listed_state);
+        let listed = self.get(peer).map(Peer::listed_state);
         let is_alive = peer == self.me || listed == Some(MemberState::Alive);
         is_alive && !self.is_duplicate(peer)
     }
@@ -398,7 +398,7 @@ impl Members {
     pub fn insert(&mut self, now: Instant, record: &Record) {
         let peer = record.peer;
         let Err(index) = self.search(peer) else { return };
-        let member = Box::new(Member::new(now, record));
+        let member = Box::new(Peer::new(now, record));
         let slot = Slot { peer, hash: live_hash(member.state(), &member.record(peer)), member };
         self.add(peer, Outline::of(&slot));
         self.lists[slot.member.state() as usize].push(peer);
@@ -419,11 +419,7 @@ impl Members {
     }
 
     /// Changes a peer, and updates the fingerprint and the indexes.
-    pub fn change<R>(
-        &mut self,
-        peer: PeerAddr,
-        change: impl FnOnce(&mut Member) -> R,
-    ) -> Option<R> {
+    pub fn change<R>(&mut self, peer: PeerAddr, change: impl FnOnce(&mut Peer) -> R) -> Option<R> {
         let index = self.search(peer).ok()?;
         let slot = &mut self.peers[index];
         let before = Outline::of(slot);
@@ -641,7 +637,7 @@ mod tests {
             assert_eq!(members.fingerprint(), members.sum(Span::ALL));
             let mut alive = members.alive().to_vec();
             alive.sort_unstable();
-            let is_alive = |(_, member): &(PeerAddr, &Member)| member.state() == MemberState::Alive;
+            let is_alive = |(_, member): &(PeerAddr, &Peer)| member.state() == MemberState::Alive;
             assert_eq!(
                 alive,
                 members.iter().filter(is_alive).map(|(peer, _)| peer).collect::<Vec<_>>()

@@ -7,7 +7,7 @@ mod contact;
 mod entry;
 mod keys;
 mod map;
-mod member;
+mod peer;
 mod members;
 mod own;
 mod progress;
@@ -21,13 +21,13 @@ mod transient;
 
 pub use contact::Contact;
 #[cfg(feature = "sim")]
-pub use contact::Window;
+pub use contact::ReplayWindow;
 pub use entry::{Content, Entry, ValueId};
 pub use keys::KeyCache;
 pub use map::{Awaited, Map, MapSnapshot};
-pub use member::{Listed, Member};
 pub use members::{Members, ServedMap, Span};
 pub use own::{Change, OwnMap};
+pub use peer::{Listed, Peer};
 pub use progress::{Delta, DeltaEntry, Offer, Progress};
 pub use record::{PROTOCOL_VERSION, Record, Software, Status};
 pub use replica::{Applied, Replica};

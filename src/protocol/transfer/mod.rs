@@ -22,7 +22,7 @@ use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::{Awaited, Member, Members, Progress};
+use crate::protocol::state::{Awaited, Members, Peer, Progress};
 use crate::protocol::wire::{
     AnswerLimit, DIGEST_BYTES, DeltaMessage, End, Piece, UPDATE_DATAGRAMS,
 };
@@ -35,7 +35,7 @@ use helpers::Helpers;
 use missing::{MissingEntries, MissingValues};
 pub(super) use requests::Requests;
 use running::{Share, Step, Target, Transfer};
-pub(super) use value::Name;
+pub(super) use value::ValueKey;
 use value::{Kind, ValueTransfer};
 
 /// The maximum number of concurrent transfers of each kind.
@@ -135,7 +135,7 @@ impl Transfers {
                 self.fetch_entries(cx, owner, member.progress(), source, is_recent);
             }
         }
-        let lacks_values = |member: &Member| !member.map().has_all_values();
+        let lacks_values = |member: &Peer| !member.map().has_all_values();
         self.values.retain(|owner, _| cx.members.get(*owner).is_some_and(lacks_values));
     }
 
@@ -256,7 +256,7 @@ impl Transfers {
     }
 
     /// Whether a value is going to be fetched from anyone but `requester`.
-    pub(super) fn can_promise(&self, members: &Members, name: &Name, requester: &Path) -> bool {
+    pub(super) fn can_promise(&self, members: &Members, name: &ValueKey, requester: &Path) -> bool {
         let member = members.of_generation(name.owner, name.generation);
         member.is_some_and(|member| member.map().awaits(&name.key).is_some())
             && self.values.get(&name.owner).is_some_and(|missing| missing.source.to != requester.to)
@@ -424,7 +424,7 @@ impl Transfers {
             }
             return Some(cx.path_to(peer));
         }
-        if let Some(Name { owner, .. }) = transfer.name()
+        if let Some(ValueKey { owner, .. }) = transfer.name()
             && let Some(MissingValues { source, .. }) = self.values.get(owner)
         {
             if requests.has_waited_in_vain() && cx.members.is_alive(*owner) {
@@ -496,7 +496,7 @@ impl Transfers {
                     let has_waited = requests.has_failed();
                     requests.wait_for_data(cx, peer);
                     if has_waited {
-                        let Name { owner, generation, .. } = value.name;
+                        let ValueKey { owner, generation, .. } = value.name;
                         let progress = Progress { generation, max_version, gc_version: 0 };
                         let source = *server;
                         let is_recent = true;
@@ -635,7 +635,7 @@ impl Transfers {
             }
             return;
         };
-        let name = Name { owner, generation: member.generation(), key: key.clone() };
+        let name = ValueKey { owner, generation: member.generation(), key: key.clone() };
         let kind = Kind::of(key, awaited);
         let value = ValueTransfer::new(name, kind, awaited.entry.value_id(), awaited.after);
         let since = missing.since.unwrap_or(cx.now);
@@ -677,7 +677,7 @@ mod tests {
         let delays = estimate.sample(now, Duration::from_millis(1));
         estimate.incoming.adapt(Flight { bytes: 1 << 20, span: Duration::ZERO }, delays);
         while transfers.free(&cx.config.limits, Share::Values) > 0 {
-            let name = Name { owner, generation: 1, key: "large".into() };
+            let name = ValueKey { owner, generation: 1, key: "large".into() };
             let value =
                 ValueTransfer::new(name, Kind::Permanent, ValueId { size: 60_000, hash: 1 }, 0);
             transfers.begin(cx, Target::Value(value), cx.path_to(owner), cx.now);

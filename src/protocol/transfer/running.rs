@@ -4,11 +4,11 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::path::Path;
-use crate::protocol::state::{Member, Members, is_transient};
+use crate::protocol::state::{Members, Peer, is_transient};
 use crate::protocol::transfer::entries::{EntriesTransfer, Scope};
 use crate::protocol::transfer::requests::Requests;
 use crate::protocol::transfer::servers;
-use crate::protocol::transfer::value::{Kind, Name, ValueTransfer};
+use crate::protocol::transfer::value::{Kind, ValueKey, ValueTransfer};
 
 #[derive(Debug)]
 pub(super) enum Target {
@@ -76,7 +76,7 @@ impl Transfer {
     }
 
     /// The name of the value, or `None` for a transfer of entries.
-    pub(super) fn name(&self) -> Option<&Name> {
+    pub(super) fn name(&self) -> Option<&ValueKey> {
         match &self.target {
             Target::Value(value) => Some(&value.name),
             Target::Entries(_) => None,
@@ -116,7 +116,7 @@ impl Transfer {
 
     /// Notes that the server has the data, so a transient value wasn't lost with its owner.
     pub(super) fn note_offer(&self, cx: &mut Context) {
-        if let Some(Name { owner, generation, key }) = self.name()
+        if let Some(ValueKey { owner, generation, key }) = self.name()
             && is_transient(key)
             && !cx.members.is_alive(*owner)
         {
@@ -205,5 +205,5 @@ impl Transfer {
 }
 
 fn is_arriving(members: &Members, owner: PeerAddr) -> bool {
-    members.get(owner).is_some_and(Member::is_arriving)
+    members.get(owner).is_some_and(Peer::is_arriving)
 }

@@ -4,7 +4,7 @@
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, is_much_longer};
-use crate::protocol::state::{Member, Members};
+use crate::protocol::state::{Members, Peer};
 use crate::protocol::transfer::running::Transfer;
 use crate::protocol::wire::{MAX_SITE, generation_hash, seed_hash};
 
@@ -110,7 +110,7 @@ pub(super) fn is_worth_asking(
     server: &Path,
     is_stand_in: bool,
 ) -> bool {
-    let is_incomplete = |member: &Member| {
+    let is_incomplete = |member: &Peer| {
         member.is_arriving() && member.progress().max_version < member.map().owner_version
     };
     let can_be_asked = server.peer() != owner && members.is_alive(owner);

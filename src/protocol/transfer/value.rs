@@ -15,7 +15,7 @@ use crate::value::{Key, Value};
 
 /// Identifies a key in a particular generation of a member's map.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Name {
+pub(crate) struct ValueKey {
     pub(crate) owner: PeerAddr,
     pub(crate) generation: u64,
     pub(crate) key: Key,
@@ -44,7 +44,7 @@ impl Kind {
 /// with it, even if the owner overwrites it.
 #[derive(Debug)]
 pub(super) struct ValueTransfer {
-    pub(super) name: Name,
+    pub(super) name: ValueKey,
     pub(super) kind: Kind,
     value: ValueId,
     /// The version of the value. Before the first piece, the version that it has to exceed.
@@ -54,7 +54,7 @@ pub(super) struct ValueTransfer {
 }
 
 impl ValueTransfer {
-    pub(super) fn new(name: Name, kind: Kind, value: ValueId, version: u64) -> Self {
+    pub(super) fn new(name: ValueKey, kind: Kind, value: ValueId, version: u64) -> Self {
         let assembly = Assembly::new(value.size);
         ValueTransfer { name, kind, value, version, deadline: None, assembly }
     }
@@ -65,7 +65,7 @@ impl ValueTransfer {
     }
 
     pub(super) fn request(&self, cx: &mut Context, path: &Path, id: u32, limit: AnswerLimit) {
-        let Name { owner, generation, ref key } = self.name;
+        let ValueKey { owner, generation, ref key } = self.name;
         let ranges = self.assembly.encode_missing(cx.room().saturating_sub(key.len()));
         let fetch = Fetch {
             id,

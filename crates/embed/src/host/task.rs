@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 use grapevine::Pollable;
-use grapevine::support::{self, Readiness};
+use grapevine::support::{self, PollSignal};
 use parking_lot::Mutex;
 
 /// The maximum number of tasks in a process.
@@ -42,7 +42,7 @@ pub struct Task<R> {
 struct State {
     has_ended: bool,
     /// Weak, so that it's open only while someone waits for it.
-    descriptor: Weak<Readiness>,
+    descriptor: Weak<PollSignal>,
     listener: Option<Box<dyn FnOnce() + Send>>,
 }
 
@@ -91,7 +91,7 @@ impl<R: Send + 'static> Task<R> {
         if let Some(open) = state.descriptor.upgrade() {
             return Ok(Pollable::new((), open));
         }
-        let readiness = Arc::new(Readiness::new()?);
+        let readiness = Arc::new(PollSignal::new()?);
         if !state.has_ended {
             readiness.clear();
         }

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::RecvTimeoutError;
-use grapevine::support::{Readiness, whole_milliseconds};
+use grapevine::support::{PollSignal, whole_milliseconds};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
@@ -82,7 +82,7 @@ pub(crate) struct Queue {
     calls: Mutex<Calls>,
     changed: Condvar,
     has_room: Condvar,
-    pub(crate) readiness: OnceLock<Arc<Readiness>>,
+    pub(crate) readiness: OnceLock<Arc<PollSignal>>,
 }
 
 #[derive(Default)]

@@ -89,18 +89,18 @@ pub(super) fn count_accepted(mut answers: Vec<Answer<String>>) -> Result<usize, 
 }
 
 fn ask_everyone(attempt: &Arc<Attempt>, fields: &Fields<'_>) -> Vec<Answer<String>> {
-    let shared = &attempt.shared;
+    let runtime = &attempt.runtime;
     let call = attempt.local_call();
-    let targets = shared.actions.find_all(fields, &attempt.skipped_here(), |_| true);
+    let targets = runtime.actions.find_all(fields, &attempt.skipped_here(), |_| true);
     let here: Vec<Started> = targets.into_iter().map(|target| call.start(target)).collect();
     let mut elsewhere = Vec::new();
-    for provider in shared.directory.all(fields, &attempt.metadata.passed) {
+    for provider in runtime.directory.all(fields, &attempt.metadata.passed) {
         elsewhere.push((start(attempt, &provider), provider));
     }
 
     let mut answers = Vec::new();
     for result in local::wait_for_all(here) {
-        answers.push(Answer { peer: Some(shared.node.addr()), name: shared.node.name(), result });
+        answers.push(Answer { peer: Some(runtime.node.addr()), name: runtime.node.name(), result });
     }
     for (outcomes, provider) in elsewhere {
         let timed_out = || vec![Err(ActError::TimedOut { after: attempt.timeout })];
@@ -121,7 +121,7 @@ fn start(attempt: &Arc<Attempt>, provider: &Arc<Provider>) -> Arc<Oneshot<Vec<Ou
         move || outcomes.give(ask(&attempt, &provider).unwrap_or_else(|error| vec![Err(error)]))
     };
     if threads::spawn("call", work).is_err() {
-        outcomes.give(vec![Err(attempt.shared.overloaded())]);
+        outcomes.give(vec![Err(attempt.runtime.overloaded())]);
     }
     outcomes
 }

@@ -20,9 +20,9 @@ use crate::outliers::{Health, Record, Verdict};
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::Matcher;
+use crate::runtime::{Pending, Runtime};
 use crate::seneca::json::Fields;
 use crate::seneca::{self, Mode, Outcome, WireError};
-use crate::shared::{Pending, Shared};
 use crate::stats::count;
 use crate::sync;
 
@@ -33,7 +33,7 @@ const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
 
 /// A call in progress.
 pub(crate) struct Attempt {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) runtime: Arc<Runtime>,
     /// The message: a JSON object without directives.
     pub(crate) message: Arc<str>,
     pub(crate) metadata: Metadata,
@@ -93,11 +93,11 @@ impl Attempt {
         &self,
         call: impl FnOnce(&Fields<'_>) -> Result<R, ActError>,
     ) -> Result<R, ActError> {
-        let shared = &self.shared;
-        if shared.is_closed() {
+        let runtime = &self.runtime;
+        if runtime.is_closed() {
             return Err(ActError::Stopped);
         }
-        let _under_way = Pending::begin(shared);
+        let _under_way = Pending::begin(runtime);
         let fields = self.fields()?;
         self.wait_for_join(&fields)?;
         match call(&fields) {
@@ -106,7 +106,7 @@ impl Attempt {
                 ActError::NotFound { .. }
                 | ActError::Unreachable { .. }
                 | ActError::Overloaded { .. },
-            ) if shared.is_closed() => Err(ActError::Stopped),
+            ) if runtime.is_closed() => Err(ActError::Stopped),
             outcome => outcome,
         }
     }
@@ -122,7 +122,7 @@ impl Attempt {
         let mut is_failover = false;
         while let Some(place) = self.next_place(fields, &tried) {
             if is_failover {
-                count(&self.shared.counters.failovers);
+                count(&self.runtime.counters.failovers);
             }
             let begun = sync::now();
             let health = self.health_in(place.record());
@@ -160,7 +160,7 @@ impl Attempt {
             return;
         }
         let Some(verdict) = Verdict::of(outcome) else { return };
-        let offers = || self.shared.directory.offers(fields, &self.metadata.passed);
+        let offers = || self.runtime.directory.offers(fields, &self.metadata.passed);
         let peers = || {
             let Some((theirs, offers)) = offers() else { return Vec::new() };
             let own = self.own_action(fields).filter(|own| self.is_offered_as(own, &theirs));
@@ -170,10 +170,11 @@ impl Attempt {
         if health.record(verdict, begun, sync::now(), peers)
             && let Some((pattern, offers)) = offers()
         {
-            count(&self.shared.counters.ejections);
+            count(&self.runtime.counters.ejections);
             let offer =
                 offers.iter().find(|offer| std::ptr::eq(&*self.health_in(&offer.record), health));
-            let name = offer.map_or_else(|| self.shared.node.name(), |it| it.provider.name.clone());
+            let name =
+                offer.map_or_else(|| self.runtime.node.name(), |it| it.provider.name.clone());
             log::warn!(
                 "{name} fails or hangs far more often than the other providers of {pattern}, so it \
                  is ejected until a call to it succeeds"
@@ -183,7 +184,7 @@ impl Attempt {
 
     /// Finds the local action for the message.
     fn own_action(&self, fields: &Fields<'_>) -> Option<Target> {
-        self.shared.actions.find_for(self.caller, fields, &self.skipped_here())
+        self.runtime.actions.find_for(self.caller, fields, &self.skipped_here())
     }
 
     /// Returns the patterns that the local search skips because they have passed the call on.
@@ -223,12 +224,12 @@ impl Attempt {
     ) -> Option<Place> {
         let peer = match name.as_addr() {
             Some(peer) => peer,
-            None => self.shared.node.member(name.clone())?.peer,
+            None => self.runtime.node.member(name.clone())?.peer,
         };
-        if peer == self.shared.node.addr() {
+        if peer == self.runtime.node.addr() {
             return tried.local_place(self.own_action(fields)?);
         }
-        let provider = self.shared.directory.at(peer, fields)?;
+        let provider = self.runtime.directory.at(peer, fields)?;
         // The directory may still list the previous member at this address.
         let is_other_member = name.as_addr().is_none() && provider.name != *name;
         if is_other_member || provider.is_among(excluded) {
@@ -244,7 +245,7 @@ impl Attempt {
         tried: &Tried,
         excluded: &[Arc<Provider>],
     ) -> Option<Place> {
-        let directory = &self.shared.directory;
+        let directory = &self.runtime.directory;
         let passed = &self.metadata.passed;
         let choose = |own| directory.choose(fields, passed, excluded, own).map(Place::Remote);
         let Some(own) = self.own_action(fields) else { return choose(None) };
@@ -265,7 +266,7 @@ impl Attempt {
     /// Returns whether `own` is the same action that other nodes offer as `theirs`.
     fn is_offered_as(&self, own: &Target, theirs: &Pattern) -> bool {
         // With `pins`, other nodes may know the same action by another pattern.
-        own.pattern == *theirs || self.shared.offered_as(&own.pattern).contains(theirs)
+        own.pattern == *theirs || self.runtime.offered_as(&own.pattern).contains(theirs)
     }
 
     /// Returns the place with the highest weight for the key. Providers that hang or are in backoff
@@ -278,7 +279,7 @@ impl Attempt {
         excluded: &[Arc<Provider>],
     ) -> Option<Place> {
         let here = self.own_action(fields);
-        let offers = self.shared.directory.offers(fields, &self.metadata.passed);
+        let offers = self.runtime.directory.offers(fields, &self.metadata.passed);
         let Some((theirs, offers)) = offers else {
             return tried.local_place(here?);
         };
@@ -292,7 +293,7 @@ impl Attempt {
         // All nodes must choose the same place for a key, so a local action is a candidate only if
         // other nodes can call it.
         if let Some(own) = here
-            && self.shared.addr.is_some()
+            && self.runtime.addr.is_some()
             && let Some(ours) = self.offered(fields, &own.pattern)
         {
             if ours != theirs && is_better(&ours, &theirs, fields) {
@@ -301,7 +302,7 @@ impl Attempt {
             if ours == theirs
                 && let Some(place) = tried.local_place(own)
             {
-                candidates.push(Candidate { place, weight: self.shared.node.name().weight(key) });
+                candidates.push(Candidate { place, weight: self.runtime.node.name().weight(key) });
             }
         }
         candidates.sort_by_key(|candidate| Reverse(candidate.weight));
@@ -313,7 +314,7 @@ impl Attempt {
     /// Returns the pattern by which other nodes would send this message to the action `own`.
     fn offered(&self, fields: &Fields<'_>, own: &Pattern) -> Option<Pattern> {
         let offered = self
-            .shared
+            .runtime
             .offered_as(own)
             .into_iter()
             .filter(|pattern| pattern.matches_fields(fields));
@@ -350,7 +351,7 @@ impl Attempt {
             }
             Reply::Dropped(problem) => return Err(ActError::InvalidResult(problem.to_owned())),
             Reply::TooLong(len) => {
-                let limit = self.shared.config.message_bytes;
+                let limit = self.runtime.config.message_bytes;
                 return Err(ActError::MessageTooLarge { len, limit });
             }
             Reply::TimedOut | Reply::Silence | Reply::Late => {
@@ -406,8 +407,8 @@ impl Attempt {
             Some(_) if self.mode.is_for_all() => (Some(self.mode), with_time_to_answer(time_left)),
             Some(_) => (Some(self.mode), time_left),
         };
-        let sent = self.shared.milliseconds(now);
-        seneca::request(&self.shared.instance, sent, mode, timeout, &self.metadata, &self.message)
+        let sent = self.runtime.milliseconds(now);
+        seneca::request(&self.runtime.instance, sent, mode, timeout, &self.metadata, &self.message)
     }
 
     /// Waits for a result. If the caller is a handler, another handler can run while it waits.
@@ -436,7 +437,7 @@ impl Attempt {
 
     pub(super) fn local_call(&self) -> LocalCall<'_> {
         LocalCall {
-            shared: &self.shared,
+            runtime: &self.runtime,
             message: &self.message,
             metadata: &self.metadata,
             mode: self.mode,

@@ -13,9 +13,9 @@ use crate::seneca::json::Fields;
 /// Refuses a nested call if keys that were copied from the handler's caller select an unrelated
 /// action, which that caller couldn't have selected directly.
 pub(super) fn check(attempt: &Attempt, context: &Context) -> Result<(), ActError> {
-    let shared = &attempt.shared;
+    let runtime = &attempt.runtime;
     let own = context.pattern();
-    let is_pinned = !shared.config.pins.is_empty() && !shared.offered_as(own).is_empty();
+    let is_pinned = !runtime.config.pins.is_empty() && !runtime.offered_as(own).is_empty();
     if !is_pinned && context.pattern_keys().is_none() {
         return Ok(());
     }
@@ -26,11 +26,11 @@ pub(super) fn check(attempt: &Attempt, context: &Context) -> Result<(), ActError
     }
     let received = Fields::read(context.message()).map_err(ActError::InvalidMessage)?;
     let received = received.with_pattern_keys(context.pattern_keys());
-    let here = shared.actions.find(&sent, &attempt.skipped_here()).map(|target| target.pattern);
-    let elsewhere = shared.directory.offers(&sent, &attempt.metadata.passed).map(|(it, _)| it);
+    let here = runtime.actions.find(&sent, &attempt.skipped_here()).map(|target| target.pattern);
+    let elsewhere = runtime.directory.offers(&sent, &attempt.metadata.passed).map(|(it, _)| it);
     for action in here.iter().chain(&elsewhere).filter(|action| !has_keys_of(*action, own)) {
         let is_private =
-            is_pinned && here.as_ref() == Some(action) && shared.offered_as(action).is_empty();
+            is_pinned && here.as_ref() == Some(action) && runtime.offered_as(action).is_empty();
         for (key, _) in action.pairs() {
             let is_copied =
                 own.compared(key).is_none() && received.compared(key) == sent.compared(key);

@@ -20,8 +20,8 @@ use crate::context::{Context, Metadata};
 use crate::error::{ActError, Failure, code};
 use crate::json::problem;
 use crate::message::{CallMessage, Directives, IntoMessage, Message, object, wrong_kind};
+use crate::runtime::Runtime;
 use crate::seneca::{Mode, json, random_name};
-use crate::shared::Shared;
 use crate::stats::count;
 use crate::sync;
 
@@ -42,7 +42,7 @@ pub use all::Answer;
 /// ```
 #[must_use = "a call is made by `send` or `tell`"]
 pub struct Call<'a> {
-    shared: &'a Arc<Shared>,
+    runtime: &'a Arc<Runtime>,
     message: Result<CallMessage, ActError>,
     options: CallOptions,
     default: Option<Value>,
@@ -114,9 +114,12 @@ impl fmt::Debug for Call<'_> {
 }
 
 impl<'a> Call<'a> {
-    pub(crate) fn new(shared: &'a Arc<Shared>, message: Result<CallMessage, ActError>) -> Call<'a> {
+    pub(crate) fn new(
+        runtime: &'a Arc<Runtime>,
+        message: Result<CallMessage, ActError>,
+    ) -> Call<'a> {
         Call {
-            shared,
+            runtime,
             message,
             options: CallOptions::default(),
             default: None,
@@ -131,7 +134,7 @@ impl<'a> Call<'a> {
             self.custom = object(serde_json::to_value(custom).unwrap_or_default());
         }
         if let Some(id) = options.for_call {
-            self.context = self.shared.inboxes().iter().find_map(|inbox| inbox.context(id));
+            self.context = self.runtime.inboxes().iter().find_map(|inbox| inbox.context(id));
         }
         Call { options, ..self }
     }
@@ -256,14 +259,14 @@ impl<'a> Call<'a> {
     /// # Errors
     /// Can return any [`ActError`]. If [`ActError::is_not_run`] is true, it is safe to retry.
     pub fn send<R: DeserializeOwned>(self) -> Result<R, ActError> {
-        let shared = self.shared;
+        let runtime = self.runtime;
         let begun = sync::now();
         let outcome = self.prepare(Mode::Act, begun).and_then(|attempt| attempt.make());
         let result = outcome.and_then(|result| decode(&result));
-        shared.counters.call_time.add(sync::now() - begun);
-        count(&shared.counters.calls);
+        runtime.counters.call_time.add(sync::now() - begun);
+        count(&runtime.counters.calls);
         if result.is_err() {
-            count(&shared.counters.call_errors);
+            count(&runtime.counters.call_errors);
         }
         result
     }
@@ -333,20 +336,20 @@ impl<'a> Call<'a> {
 
     /// Combines the options with the directives in the pattern, which are its keys that end in `$`.
     fn prepare(self, mode: Mode, begun: Instant) -> Result<Attempt, ActError> {
-        let Call { shared, message, mut options, default, custom, context } = self;
+        let Call { runtime, message, mut options, default, custom, context } = self;
         let mut message = message?;
         let mut directives = std::mem::take(&mut message.directives);
         let pattern_keys = message.pattern_keys.take();
         let mut message = message.merged();
         options.take_directives(&mut directives)?;
-        let timeout = options.timeout.unwrap_or(shared.config.timeout).min(LONGEST);
+        let timeout = options.timeout.unwrap_or(runtime.config.timeout).min(LONGEST);
         let timeout = timeout.min(inherited_timeout(&options, context.as_ref())?);
         let default = default.or(directives.default);
         if let Some(default) = &default {
             check_default(default)?;
         }
         let mut metadata = match &context {
-            Some(context) if options.prior => metadata_for_prior(shared, context, &message),
+            Some(context) if options.prior => metadata_for_prior(runtime, context, &message),
             Some(context) => context.for_call(),
             None if options.prior => {
                 let problem = "`prior` can only be used while handling a call";
@@ -363,7 +366,7 @@ impl<'a> Call<'a> {
         let message = serde_json::to_string(&message)
             .map_err(|error| ActError::InvalidMessage(error.to_string()))?;
         let attempt = Attempt {
-            shared: shared.clone(),
+            runtime: runtime.clone(),
             message: message.into(),
             metadata,
             context,
@@ -413,11 +416,11 @@ fn check_default(default: &Value) -> Result<(), ActError> {
 }
 
 /// Returns the metadata of a call that a handler passes on, so that its own action is skipped.
-fn metadata_for_prior(shared: &Shared, context: &Context, message: &Message) -> Metadata {
+fn metadata_for_prior(runtime: &Runtime, context: &Context, message: &Message) -> Metadata {
     let mut metadata = context.for_prior();
     let own = context.pattern();
     metadata.passed_here.push(own.clone());
-    let offered = shared.offered_as(own);
+    let offered = runtime.offered_as(own);
     if !offered.is_empty() {
         metadata.passed.push(own.clone());
     }

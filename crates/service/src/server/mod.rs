@@ -15,9 +15,9 @@ use crate::lock::Mutex;
 use crate::net::handshake::{self, Accepted, Handshake};
 use crate::net::outbox::Outbox;
 use crate::net::sockets::{self, Stream};
+use crate::runtime::Runtime;
 use crate::server::caller::{Caller, Progress, Stage};
 use crate::server::requests::Requests;
-use crate::shared::Shared;
 use crate::sync::{self, AtomicU64, Ordering, Receiver, Sender, bounded};
 use crate::threads::{self, CLOSING_TIME};
 
@@ -93,21 +93,21 @@ impl Server {
         })
     }
 
-    pub(crate) fn start(&self, shared: &Arc<Shared>) -> io::Result<()> {
+    pub(crate) fn start(&self, runtime: &Arc<Runtime>) -> io::Result<()> {
         let Some(listener) = self.listener.lock().clone() else { return Ok(()) };
         let kind = self.kind;
         let connections = self.connections.clone();
-        let shared = shared.clone();
+        let runtime = runtime.clone();
         let report_end = self.report_end.clone();
         threads::spawn("service", move || {
-            accept_until_closed(&listener, kind, &connections, &shared);
+            accept_until_closed(&listener, kind, &connections, &runtime);
             drop(listener);
-            drop(shared);
+            drop(runtime);
             let _ = report_end.send(());
         })
     }
 
-    /// Closes the socket. `shared` must already be closed.
+    /// Closes the socket. `runtime` must already be closed.
     pub(crate) fn stop_listening(&self) {
         let Some(listener) = self.listener.lock().take() else { return };
         sockets::end_listening(&listener);
@@ -123,25 +123,25 @@ fn accept_until_closed(
     listener: &TcpListener,
     kind: ServerKind,
     connections: &Arc<Connections>,
-    shared: &Arc<Shared>,
+    runtime: &Arc<Runtime>,
 ) {
-    while !shared.is_closed() {
+    while !runtime.is_closed() {
         let accepted = listener.accept();
-        if shared.is_closed() {
+        if runtime.is_closed() {
             break;
         }
         let started = accepted.and_then(|(stream, addr)| {
-            start_connection(Stream::new(stream), addr, kind, connections, shared)
+            start_connection(Stream::new(stream), addr, kind, connections, runtime)
         });
         let Err(error) = started else { continue };
-        shared.counters.refuse("connection_failed", None, &error);
+        runtime.counters.refuse("connection_failed", None, &error);
         if sockets::is_of_one_connection(&error) {
             continue;
         }
         // Closing an idle connection may free the descriptor that we need.
-        let pause = if connections.close_idle(shared) { REUSE_TIME } else { BACKOFF };
+        let pause = if connections.close_idle(runtime) { REUSE_TIME } else { BACKOFF };
         // This wait ends early when the service is closed.
-        let _ = shared.ended.recv_timeout(pause);
+        let _ = runtime.ended.recv_timeout(pause);
     }
 }
 
@@ -151,50 +151,50 @@ fn start_connection(
     addr: SocketAddr,
     kind: ServerKind,
     connections: &Arc<Connections>,
-    shared: &Arc<Shared>,
+    runtime: &Arc<Runtime>,
 ) -> io::Result<()> {
     if sockets::prepare(&stream).is_err() {
         // The peer has closed it already.
         return Ok(());
     }
     let accepted = match kind {
-        ServerKind::Cluster => Some(Accepted::now(&shared.keys)),
+        ServerKind::Cluster => Some(Accepted::now(&runtime.keys)),
         ServerKind::Plain => None,
     };
     let needs_handshake = accepted.is_some_and(|accepted| !accepted.accepts_plain);
     let must_wait = || {
         connections.closing.load(Ordering::SeqCst) >= CLOSING
-            || (needs_handshake && !connections.make_room_for_handshake(shared))
+            || (needs_handshake && !connections.make_room_for_handshake(runtime))
     };
-    while must_wait() && !shared.is_closed() {
-        let _ = shared.ended.recv_timeout(REUSE_TIME);
+    while must_wait() && !runtime.is_closed() {
+        let _ = runtime.ended.recv_timeout(REUSE_TIME);
     }
-    if !connections.make_room(kind, shared) {
+    if !connections.make_room(kind, runtime) {
         let problem = "all connections are in use; raise `service.connections` or `ulimit -n`";
-        shared.counters.refuse("too_many_connections", Some(addr), &problem);
+        runtime.counters.refuse("too_many_connections", Some(addr), &problem);
         return Ok(());
     }
     let stream = Arc::new(stream);
-    let outbox = Outbox::new(&stream, &shared.unsent);
-    let now = shared.milliseconds(sync::now());
+    let outbox = Outbox::new(&stream, &runtime.unsent);
+    let now = runtime.milliseconds(sync::now());
     let id = connections.last_id.fetch_add(1, Ordering::Relaxed);
     let stage = if needs_handshake { Stage::Accepted } else { Stage::Unused };
     let caller = Arc::new(Caller::new(id, addr, outbox, kind, Progress { stage, at: now }));
     connections.open.lock().insert(id, caller.clone());
-    if shared.is_closed() {
+    if runtime.is_closed() {
         caller.outbox.close();
     }
-    let shared = shared.clone();
+    let runtime = runtime.clone();
     let all = connections.clone();
     let started = threads::spawn("connection", move || {
-        if let Some(handshake) = answer_handshake(&stream, accepted, &caller, &all, &shared) {
+        if let Some(handshake) = answer_handshake(&stream, accepted, &caller, &all, &runtime) {
             caller.serve();
-            Requests::serve(handshake, &caller, &shared, kind);
+            Requests::serve(handshake, &caller, &runtime, kind);
         }
         caller.outbox.close();
         if caller.outbox.was_too_slow() {
             let problem = "it reads its answers too slowly";
-            shared.counters.refuse("answers_not_read", Some(addr), &problem);
+            runtime.counters.refuse("answers_not_read", Some(addr), &problem);
         }
         drop(stream);
         drop(caller);
@@ -212,10 +212,10 @@ fn answer_handshake(
     accepted: Option<Accepted>,
     caller: &Caller,
     connections: &Connections,
-    shared: &Shared,
+    runtime: &Runtime,
 ) -> Option<Handshake> {
     let Some(accepted) = accepted else { return Some(Handshake::plain(stream, 0, &[])) };
-    let reach = |stage| caller.reach(stage, shared.milliseconds(sync::now()));
+    let reach = |stage| caller.reach(stage, runtime.milliseconds(sync::now()));
     if !accepted.accepts_plain {
         reach(Stage::Silent);
     }
@@ -224,7 +224,7 @@ fn answer_handshake(
             reach(Stage::Greeted);
         }
     };
-    match handshake::answer(stream, &shared.keys, accepted, on_hello) {
+    match handshake::answer(stream, &runtime.keys, accepted, on_hello) {
         Ok(mut handshake) => {
             if let Some(session) = handshake.session.take() {
                 reach(Stage::Established);
@@ -232,8 +232,8 @@ fn answer_handshake(
             }
             Some(handshake)
         }
-        Err(Some(refused)) if !shared.is_closed() => {
-            shared.counters.refuse(refused.reason, Some(caller.addr), &refused.problem);
+        Err(Some(refused)) if !runtime.is_closed() => {
+            runtime.counters.refuse(refused.reason, Some(caller.addr), &refused.problem);
             None
         }
         Err(_) => None,
@@ -252,11 +252,11 @@ impl Connections {
 
     /// Closes all connections, after giving callers a moment to switch providers and read their
     /// last answers.
-    pub(crate) fn close(&self, shared: &Shared) {
+    pub(crate) fn close(&self, runtime: &Runtime) {
         let open: Vec<Arc<Caller>> = self.open.lock().values().cloned().collect();
         // Callers without pending calls then close the connection. Requests that were on their way
         // are refused.
-        let line = requests::please_reconnect(shared, "the service is closed");
+        let line = requests::please_reconnect(runtime, "the service is closed");
         for caller in open.iter().filter(|caller| caller.is_served()) {
             // If this fails, the caller will still notice the connection closing.
             let _ = caller.outbox.send(&line, sync::now());
@@ -285,7 +285,7 @@ impl Connections {
 
     /// Closes a stalled handshake if there are too many. Returns `false` if they all deserve more
     /// time, as when many members connect at once.
-    fn make_room_for_handshake(&self, shared: &Shared) -> bool {
+    fn make_room_for_handshake(&self, runtime: &Runtime) -> bool {
         let limit = HANDSHAKES.min(sockets::descriptor_limit().div_ceil(4));
         let unfinished =
             self.select(|_, stage| !matches!(stage, Stage::Unused | Stage::Established));
@@ -295,21 +295,21 @@ impl Connections {
         let silent = || unfinished.iter().filter(|it| it.stage == Stage::Silent);
         let is_flood = silent().count() > limit / 2;
         let stalled = if is_flood {
-            oldest(silent()).filter(|it| it.age(shared) > SILENCE_MS)
+            oldest(silent()).filter(|it| it.age(runtime) > SILENCE_MS)
         } else {
-            oldest(&unfinished).filter(|it| it.age(shared) > HANDSHAKE_MS)
+            oldest(&unfinished).filter(|it| it.age(runtime) > HANDSHAKE_MS)
         };
         if let Some(stalled) = stalled {
             let problem = "it stalled while other connections were waiting";
-            shared.counters.refuse("handshake_too_slow", Some(stalled.addr), &problem);
+            runtime.counters.refuse("handshake_too_slow", Some(stalled.addr), &problem);
         }
         self.evict(stalled)
     }
 
     /// Closes a connection if the limit is reached. Returns `false` if none can be spared.
-    fn make_room(&self, kind: ServerKind, shared: &Shared) -> bool {
+    fn make_room(&self, kind: ServerKind, runtime: &Runtime) -> bool {
         // The other half of the descriptors is left to the application.
-        let limit = shared.config.connections.min(sockets::descriptor_limit() / 2);
+        let limit = runtime.config.connections.min(sockets::descriptor_limit() / 2);
         if self.number() < limit {
             return true;
         }
@@ -317,15 +317,15 @@ impl Connections {
         let is_outside = |caller: &Caller| caller.kind == ServerKind::Plain;
         let outside = self.select(|caller, _| is_outside(caller));
         if outside.len() <= limit / 2 {
-            return self.close_idle(shared);
+            return self.close_idle(runtime);
         }
-        self.close_idle_among(is_outside, shared)
+        self.close_idle_among(is_outside, runtime)
             || (kind == ServerKind::Cluster && self.evict(oldest(&outside)))
     }
 
     /// Closes an idle connection. Returns `false` if there is none.
-    fn close_idle(&self, shared: &Shared) -> bool {
-        self.close_idle_among(|_| true, shared)
+    fn close_idle(&self, runtime: &Runtime) -> bool {
+        self.close_idle_among(|_| true, runtime)
     }
 
     /// Closes the connection that has been idle the longest. Returns `false` if none is idle.
@@ -333,11 +333,11 @@ impl Connections {
     /// Connections that aren't established are closed first if they are older than a second, or if
     /// there are many of them. Otherwise they are closed last, so that new connections do not
     /// displace each other.
-    fn close_idle_among(&self, is_eligible: impl Fn(&Caller) -> bool, shared: &Shared) -> bool {
+    fn close_idle_among(&self, is_eligible: impl Fn(&Caller) -> bool, runtime: &Runtime) -> bool {
         let idle = self.select(|caller, _| is_eligible(caller) && caller.is_idle());
         let established = oldest(idle.iter().filter(|it| it.stage == Stage::Established));
         let new = || idle.iter().filter(|it| it.stage != Stage::Established);
-        let overdue = oldest(new()).filter(|it| it.age(shared) > HANDSHAKE_MS);
+        let overdue = oldest(new()).filter(|it| it.age(runtime) > HANDSHAKE_MS);
         let quiet = || new().filter(|it| it.stage != Stage::Greeted);
         let surplus = if quiet().count() > self.number() / 8 { oldest(quiet()) } else { None };
         self.evict(overdue.or(surplus).or(established).or_else(|| oldest(new())))
@@ -384,8 +384,8 @@ struct Candidate {
 
 impl Candidate {
     /// Returns the milliseconds since its last progress.
-    fn age(&self, shared: &Shared) -> u64 {
-        shared.milliseconds(sync::now()).saturating_sub(self.since)
+    fn age(&self, runtime: &Runtime) -> u64 {
+        runtime.milliseconds(sync::now()).saturating_sub(self.since)
     }
 }
 

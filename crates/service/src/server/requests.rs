@@ -18,10 +18,10 @@ use crate::net::lines::{BUDGET_TIMEOUT, Ending, Line, Lines};
 use crate::net::outbox::Unsent;
 use crate::net::pieces::LineRefused;
 use crate::pool::{Admission, Task};
+use crate::runtime::{Pending, Runtime};
 use crate::seneca::{self, Envelope, Mode, Outcome, Request};
 use crate::server::ServerKind;
 use crate::server::caller::{Caller, Stage};
-use crate::shared::{Pending, Shared};
 use crate::stats::count;
 use crate::sync;
 
@@ -48,7 +48,7 @@ const WRONG_RECEIVER: Refused = Refused {
 /// Reads the requests of a connection, and queues them for handlers.
 pub(crate) struct Requests<'a> {
     caller: &'a Arc<Caller>,
-    shared: &'a Arc<Shared>,
+    runtime: &'a Arc<Runtime>,
     /// When the connection's clock started, in milliseconds since 1970.
     started: u64,
     /// This member's `receiver` as JSON, cached so that we needn't ask the node every time.
@@ -65,14 +65,14 @@ impl<'a> Requests<'a> {
     pub(crate) fn serve(
         handshake: Handshake,
         caller: &'a Arc<Caller>,
-        shared: &'a Arc<Shared>,
+        runtime: &'a Arc<Runtime>,
         kind: ServerKind,
     ) {
         let Handshake { protection, version, started, .. } = handshake;
         let mut requests = Requests {
             caller,
-            shared,
-            started: shared.milliseconds(started),
+            runtime,
+            started: runtime.milliseconds(started),
             known_receiver: String::new(),
             protection,
             version,
@@ -80,21 +80,21 @@ impl<'a> Requests<'a> {
         };
         let budget = if protection == Protection::Plain {
             caller.outbox.reduce_allowance();
-            &shared.plain_budget
+            &runtime.plain_budget
         } else {
-            &shared.budget
+            &runtime.budget
         };
         if handshake.is_with_node {
             caller.outbox.split_long_lines();
         }
-        let config = &shared.config;
+        let config = &runtime.config;
         let mut lines = Lines::new(handshake, config, budget);
         match requests.read_all(&mut lines, kind) {
             // The caller may have closed only its sending side.
             Ending::Closed => {}
             Ending::Broken(_) => return,
             Ending::Unauthentic(error) => {
-                shared.counters.refuse(handshake::UNAUTHENTIC, Some(caller.addr), &error);
+                runtime.counters.refuse(handshake::UNAUTHENTIC, Some(caller.addr), &error);
                 return;
             }
             Ending::TooSlow => {
@@ -116,7 +116,7 @@ impl<'a> Requests<'a> {
             };
             // Read and ignore further requests. If the socket were closed with unread data, the
             // system would reset the connection, and the caller would lose the last answers.
-            if self.shared.is_closed() && self.caller.outbox.is_closed() {
+            if self.runtime.is_closed() && self.caller.outbox.is_closed() {
                 continue;
             }
             let now = sync::now();
@@ -127,12 +127,12 @@ impl<'a> Requests<'a> {
                 return Ending::Closed;
             }
             if let Line::Whole(_) = line {
-                self.caller.reach(Stage::Established, self.shared.milliseconds(now));
+                self.caller.reach(Stage::Established, self.runtime.milliseconds(now));
             }
             match line {
                 Line::None => {}
                 Line::Beginning(line, why) => self.refuse_beginning(line, why),
-                Line::Whole(line) => match Request::read(line, &self.shared.instance) {
+                Line::Whole(line) => match Request::read(line, &self.runtime.instance) {
                     Ok(request) => self.handle(&request, now),
                     Err(refused) => {
                         self.refuse(&refused.envelope, refused.code, &refused.problem);
@@ -147,12 +147,12 @@ impl<'a> Requests<'a> {
     }
 
     fn check_keys(&mut self, now: Instant) {
-        let version = self.shared.keys.version();
+        let version = self.runtime.keys.version();
         if version != self.version {
             self.version = version;
-            if self.outdated_since.is_none() && !self.shared.keys.accepts(self.protection) {
+            if self.outdated_since.is_none() && !self.runtime.keys.accepts(self.protection) {
                 self.outdated_since = Some(now);
-                let line = please_reconnect(self.shared, KEYS_CHANGED.problem);
+                let line = please_reconnect(self.runtime, KEYS_CHANGED.problem);
                 self.caller.outbox.send_or_close(&line);
             }
         }
@@ -160,11 +160,11 @@ impl<'a> Requests<'a> {
 
     /// Queues a request, or answers it with an error.
     fn handle(&mut self, request: &Request<'_>, now: Instant) {
-        let shared = self.shared;
-        let received = shared.milliseconds(now);
+        let runtime = self.runtime;
+        let received = runtime.milliseconds(now);
         let started = self.started;
         let head = || {
-            let mut head = request.envelope.head(&shared.instance, received);
+            let mut head = request.envelope.head(&runtime.instance, received);
             if request.deadline.is_some() {
                 seneca::add_clock_start(&mut head, started);
             }
@@ -180,11 +180,11 @@ impl<'a> Requests<'a> {
                 return;
             }
         };
-        count(&shared.counters.requests);
+        count(&runtime.counters.requests);
         if let Err(error) = self.queue(request, head(), now, deadline) {
-            count(&shared.counters.request_errors);
+            count(&runtime.counters.request_errors);
             if request.sync {
-                let now = shared.milliseconds(sync::now());
+                let now = runtime.milliseconds(sync::now());
                 self.caller.outbox.send_or_close(&seneca::answer(&head(), now, &Err(error)));
             }
         }
@@ -192,7 +192,7 @@ impl<'a> Requests<'a> {
 
     /// Checks that a request may run here and now, and returns how much time it has left.
     fn admit(&mut self, request: &Request<'_>, received: u64) -> Result<Duration, Refused> {
-        let counters = &self.shared.counters;
+        let counters = &self.runtime.counters;
         let addr = self.caller.addr;
         let report = |why: Refused| counters.refuse(why.reason, Some(addr), &why.problem);
         if self.outdated_since.is_some() {
@@ -203,7 +203,7 @@ impl<'a> Requests<'a> {
             report(WRONG_RECEIVER);
             return Err(WRONG_RECEIVER);
         }
-        let timeout = request.timeout.unwrap_or(self.shared.config.timeout).min(LONGEST);
+        let timeout = request.timeout.unwrap_or(self.runtime.config.timeout).min(LONGEST);
         let Some(deadline) = request.deadline else { return Ok(timeout) };
         // Round up, because `received` was rounded down.
         let clock = received.saturating_sub(self.started) + 1;
@@ -222,7 +222,7 @@ impl<'a> Requests<'a> {
         if receiver == self.known_receiver {
             return true;
         }
-        let node = &self.shared.node;
+        let node = &self.runtime.node;
         let own = seneca::receiver(&node.cluster(), &node.name(), node.addr());
         let named = serde_json::from_str::<[String; 3]>(receiver).map(Value::from);
         self.known_receiver = own.to_string();
@@ -237,36 +237,36 @@ impl<'a> Requests<'a> {
         now: Instant,
         deadline: Instant,
     ) -> Result<(), ActError> {
-        let shared = self.shared;
+        let runtime = self.runtime;
         let caller = self.caller;
         let unreadable = |problem: String| {
-            shared.counters.refuse(code::INVALID_MESSAGE, Some(caller.addr), &problem);
+            runtime.counters.refuse(code::INVALID_MESSAGE, Some(caller.addr), &problem);
             ActError::InvalidMessage(format!("`act` cannot be read: {problem}"))
         };
         let fields = request.message().map_err(unreadable)?;
         let mut metadata = request.metadata(&fields).map_err(unreadable)?;
-        let mut budget = &shared.budget;
+        let mut budget = &runtime.budget;
         if caller.kind == ServerKind::Plain {
             // Outsiders can neither skip middleware nor use up the members' memory.
             metadata.passed.clear();
-            budget = &shared.plain_budget;
+            budget = &runtime.plain_budget;
         }
         let fields = fields.with_pattern_keys(metadata.pattern_keys.clone());
         let not_found = || ActError::NotFound { message: fields.shown() };
-        let is_open = |pattern: &_| shared.is_open_to_others(pattern, &fields);
+        let is_open = |pattern: &_| runtime.is_open_to_others(pattern, &fields);
         let targets = if request.mode.is_for_all() {
-            shared.actions.find_all(&fields, &metadata.passed, is_open)
+            runtime.actions.find_all(&fields, &metadata.passed, is_open)
         } else {
-            Vec::from_iter(shared.actions.find_open(&fields, &metadata.passed, is_open))
+            Vec::from_iter(runtime.actions.find_open(&fields, &metadata.passed, is_open))
         };
         let action = targets.first().ok_or_else(not_found)?.action.clone();
         let message = fields.without_directives();
         let Some(reservation) = Reservation::take(budget, message.len()) else {
-            shared.counters.refuse(code::OVERLOADED, Some(caller.addr), &NO_MEMORY);
-            return Err(shared.overloaded());
+            runtime.counters.refuse(code::OVERLOADED, Some(caller.addr), &NO_MEMORY);
+            return Err(runtime.overloaded());
         };
-        let key = shared.answers.key(&request.envelope.key(caller.id));
-        if shared.answers.is_repeated(key, &caller.outbox) {
+        let key = runtime.answers.key(&request.envelope.key(caller.id));
+        if runtime.answers.is_repeated(key, &caller.outbox) {
             return Ok(());
         }
         caller.begin();
@@ -284,7 +284,7 @@ impl<'a> Requests<'a> {
             targets,
             metadata,
             caller: Arc::downgrade(caller),
-            pending: Pending::begin(shared),
+            pending: Pending::begin(runtime),
             reservation,
         };
         pool.run(Task::new(deadline, bytes, move |admission| job.run(admission)));
@@ -293,9 +293,9 @@ impl<'a> Requests<'a> {
 
     /// Refuses a line, echoing its ID if it is known.
     fn refuse(&self, envelope: &Envelope<'_>, code: &'static str, problem: &str) {
-        self.shared.counters.refuse(code, Some(self.caller.addr), &problem);
-        let now = self.shared.milliseconds(sync::now());
-        let head = envelope.head(&self.shared.instance, now);
+        self.runtime.counters.refuse(code, Some(self.caller.addr), &problem);
+        let now = self.runtime.milliseconds(sync::now());
+        let head = envelope.head(&self.runtime.instance, now);
         self.caller.outbox.send_or_close(&seneca::refusal(&head, now, code, problem));
     }
 
@@ -306,19 +306,19 @@ impl<'a> Requests<'a> {
             self.refuse(&envelope, code::OVERLOADED, NO_MEMORY);
             return;
         }
-        let limit = self.shared.config.message_bytes;
+        let limit = self.runtime.config.message_bytes;
         let problem = format!("it is longer than {limit} bytes (`service.message_bytes`)");
-        self.shared.counters.refuse(code::LINE_TOO_LONG, Some(self.caller.addr), &problem);
-        let now = self.shared.milliseconds(sync::now());
-        let head = envelope.head(&self.shared.instance, now);
+        self.runtime.counters.refuse(code::LINE_TOO_LONG, Some(self.caller.addr), &problem);
+        let now = self.runtime.milliseconds(sync::now());
+        let head = envelope.head(&self.runtime.instance, now);
         self.caller.outbox.send_or_close(&seneca::too_long(&head, now, limit));
     }
 }
 
 /// Returns a line that asks a caller to send its next requests over another connection.
-pub(crate) fn please_reconnect(shared: &Shared, problem: &str) -> Vec<u8> {
-    let now = shared.milliseconds(sync::now());
-    let head = Envelope::default().head(&shared.instance, now);
+pub(crate) fn please_reconnect(runtime: &Runtime, problem: &str) -> Vec<u8> {
+    let now = runtime.milliseconds(sync::now());
+    let head = Envelope::default().head(&runtime.instance, now);
     seneca::refusal(&head, now, code::RECONNECT, problem)
 }
 
@@ -346,31 +346,31 @@ struct Job {
 
 impl Job {
     fn run(mut self, admission: Admission) {
-        let shared = self.pending.shared.clone();
-        let ready = self.prepare(admission, &shared);
+        let runtime = self.pending.runtime.clone();
+        let ready = self.prepare(admission, &runtime);
         let was_run = ready.is_ok();
-        let outcome = ready.and_then(|()| self.deliver(&shared));
+        let outcome = ready.and_then(|()| self.deliver(&runtime));
         if outcome.is_err() {
-            count(&shared.counters.request_errors);
+            count(&runtime.counters.request_errors);
         }
         let finished = sync::now();
-        shared.counters.request_time.add(finished - self.received);
-        let answer = if self.sync { self.answer(&outcome, finished, &shared) } else { Vec::new() };
+        runtime.counters.request_time.add(finished - self.received);
+        let answer = if self.sync { self.answer(&outcome, finished, &runtime) } else { Vec::new() };
         let answer = Arc::new(answer);
         // Store the answer before sending it, so that a repeated request finds it.
-        shared.answers.finish(self.key, &answer, was_run);
+        runtime.answers.finish(self.key, &answer, was_run);
         let Some(caller) = self.caller.upgrade() else { return };
         if self.sync {
             // `finished` has passed, so this does not wait.
             let sent = caller.outbox.send(&answer, finished);
             if sent == Err(Unsent::Full) {
-                self.send_to_slow_reader(&caller, &answer, admission, &shared);
+                self.send_to_slow_reader(&caller, &answer, admission, &runtime);
             }
         }
         caller.finish();
     }
 
-    fn deliver(&mut self, shared: &Arc<Shared>) -> Outcome {
+    fn deliver(&mut self, runtime: &Arc<Runtime>) -> Outcome {
         let targets = std::mem::take(&mut self.targets);
         let metadata = std::mem::take(&mut self.metadata);
         if let (Mode::Act, [target]) = (self.mode, targets.as_slice()) {
@@ -391,7 +391,7 @@ impl Job {
         }
         // The handlers run on other threads, and may keep running after we answer.
         let call = LocalCall {
-            shared,
+            runtime,
             message: &self.message,
             metadata: &metadata,
             mode: self.mode,
@@ -407,38 +407,38 @@ impl Job {
             {
                 return only.wait();
             }
-            let room = shared.config.message_bytes.saturating_sub(self.head.len() + TAIL_BYTES);
+            let room = runtime.config.message_bytes.saturating_sub(self.head.len() + TAIL_BYTES);
             Ok(seneca::write_outcomes(&local::wait_for_all(started), room))
         })
     }
 
     /// Checks that the handler should run, and reserves the memory for its parsed message.
-    fn prepare(&mut self, admission: Admission, shared: &Shared) -> Result<(), ActError> {
+    fn prepare(&mut self, admission: Admission, runtime: &Runtime) -> Result<(), ActError> {
         if admission == Admission::Refused {
-            return Err(shared.overloaded());
+            return Err(runtime.overloaded());
         }
         if admission == Admission::Granted {
             let bytes = self.message.len() + (self.action.parsed_bytes)(&self.message);
             if !self.reservation.resize(bytes, BUDGET_TIMEOUT) {
-                shared.counters.refuse(code::OVERLOADED, None, &NO_MEMORY);
-                return Err(shared.overloaded());
+                runtime.counters.refuse(code::OVERLOADED, None, &NO_MEMORY);
+                return Err(runtime.overloaded());
             }
         }
         // Waiting for memory takes time, so this check comes last.
         if sync::now() >= self.deadline {
-            count(&shared.counters.requests_expired);
+            count(&runtime.counters.requests_expired);
             return Err(ActError::TimedOut { after: self.deadline - self.received });
         }
         Ok(())
     }
 
     /// Returns the line with the outcome, or with an error if the outcome is too long to send.
-    fn answer(&self, outcome: &Outcome, now: Instant, shared: &Shared) -> Vec<u8> {
-        let now = shared.milliseconds(now);
+    fn answer(&self, outcome: &Outcome, now: Instant, runtime: &Runtime) -> Vec<u8> {
+        let now = runtime.milliseconds(now);
         let answer = seneca::answer(&self.head, now, outcome);
         // The newline doesn't count.
         let len = answer.len() - 1;
-        let limit = shared.config.message_bytes;
+        let limit = runtime.config.message_bytes;
         if len <= limit {
             return answer;
         }
@@ -454,10 +454,10 @@ impl Job {
         caller: &Caller,
         answer: &[u8],
         admission: Admission,
-        shared: &Shared,
+        runtime: &Runtime,
     ) {
         let bytes = self.message.len() + answer.len();
-        let is_closing = admission == Admission::Refused && shared.is_closed();
+        let is_closing = admission == Admission::Refused && runtime.is_closed();
         if is_closing || admission == Admission::Expired {
             // Don't block, because this thread may be serving another caller or closing the
             // service.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use grapevine::internals::{
-    Cause, Entry, Instant, Map, Member, Omitted, OwnMap, Progress, Status, Step,
+    Cause, Entry, Instant, Map, Omitted, OwnMap, Peer, Progress, Status, Step,
 };
 use grapevine::{Event, Key, Limits, MemberState, PeerAddr};
 
@@ -112,7 +112,7 @@ impl Outline {
         Outline::of(MemberState::Alive, Status::ALIVE, own.progress(), own.map())
     }
 
-    fn of_member(member: &Member) -> Outline {
+    fn of_member(member: &Peer) -> Outline {
         let progress = member.progress();
 
         Outline {

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use grapevine::internals::{
-    Content, Core, Entry, Instant, Member, Message, Output, START_MS, Span, Status,
+    Content, Core, Entry, Instant, Message, Output, Peer, START_MS, Span, Status,
 };
 use grapevine::{Config, EventKind, Key, MemberState, PeerAddr};
 
@@ -64,7 +64,7 @@ fn own_entries(node: &Core) -> Vec<(Key, Entry)> {
     entries.map(|(key, entry)| (key.clone(), entry.clone())).collect()
 }
 
-fn numbers(member: &Member) -> (u64, Status, u64) {
+fn numbers(member: &Peer) -> (u64, Status, u64) {
     let progress = member.progress();
     (progress.generation, member.status(), progress.max_version)
 }
@@ -213,7 +213,7 @@ pub fn of_the_state(node: &Core, now: Instant) {
     assert_eq!(members.fingerprint(), members.sum(Span::ALL), "the fingerprint is out of step");
 }
 
-fn of_a_copy(node: &Core, owner: PeerAddr, member: &Member) {
+fn of_a_copy(node: &Core, owner: PeerAddr, member: &Peer) {
     let limits = &node.config().limits;
     let map = member.map();
     let progress = member.progress();

@@ -9,23 +9,23 @@ use crate::event::{Event, EventFilter};
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::Core;
-use crate::runtime::shared::Alarm;
+use crate::runtime::lock::Alarm;
 use crate::runtime::subscription::Subscribers;
 use crate::runtime::tests::model::ending::until_the_end;
 use crate::runtime::tests::model::net::{Net, Socket, settings};
 use crate::runtime::tests::model::{exhaust, explore, ms, secs};
-use crate::runtime::{Shared, drain, receive, sleep_until_due};
+use crate::runtime::{Runtime, drain, receive, sleep_until_due};
 use crate::sync::model::thread::{sleep, spawn};
 use crate::sync::model::{AtomicU64, Mutex, Ordering, elapsed};
 use crate::sync::wall_clock;
 
-fn shared() -> (Arc<Shared>, Arc<Socket>) {
+fn runtime() -> (Arc<Runtime>, Arc<Socket>) {
     let socket = Net::default().bind(1);
     let addr = SocketAddr::from(([127, 0, 0, 1], 1));
     let node = Core::new(settings(), PeerAddr::from(addr), Instant::ZERO, wall_clock(), 1).unwrap();
-    let shared = Shared::new(node, socket.clone(), None);
-    shared.start_clock();
-    (shared, socket)
+    let runtime = Runtime::new(node, socket.clone(), None);
+    runtime.start_clock();
+    (runtime, socket)
 }
 
 /// A ring wakes the thread, whether it comes before, during or after the start of the wait.
@@ -45,19 +45,19 @@ fn alarm_wakes_its_thread_under_every_schedule() {
 #[test]
 fn work_is_done_at_its_deadline() {
     explore(|| {
-        let (shared, _socket) = shared();
+        let (runtime, _socket) = runtime();
         let due = Arc::new(Mutex::new(secs(600)));
         let movers = [secs(7), secs(3)].map(|to| {
-            let (shared, due) = (shared.clone(), due.clone());
+            let (runtime, due) = (runtime.clone(), due.clone());
             spawn(move || {
                 let mut due = due.lock();
                 *due = (*due).min(to);
                 let nearest = *due;
                 drop(due);
-                shared.gossip.set(Instant::ZERO + nearest);
+                runtime.gossip.set(Instant::ZERO + nearest);
             })
         });
-        let worker = shared.clone();
+        let worker = runtime.clone();
         let worker = spawn(move || {
             let mut done = 0;
             while sleep_until_due(&worker, &worker.gossip, |_| Instant::ZERO + *due.lock()) {
@@ -71,7 +71,7 @@ fn work_is_done_at_its_deadline() {
             mover.join().unwrap();
         }
         sleep(secs(10));
-        shared.stop(None);
+        runtime.stop(None);
         worker.join().unwrap();
         assert_eq!(elapsed(), secs(10));
     });
@@ -81,14 +81,14 @@ fn work_is_done_at_its_deadline() {
 #[test]
 fn change_ends_a_wait_under_every_schedule() {
     exhaust(|| {
-        let (shared, _socket) = shared();
+        let (runtime, _socket) = runtime();
         let value = Arc::new(AtomicU64::new(0));
-        let (setter, set) = (shared.clone(), value.clone());
+        let (setter, set) = (runtime.clone(), value.clone());
         let setter = spawn(move || {
             set.store(1, Ordering::SeqCst);
             setter.notify();
         });
-        assert!(shared.wait_until(Duration::MAX, || value.load(Ordering::SeqCst) == 1));
+        assert!(runtime.wait_until(Duration::MAX, || value.load(Ordering::SeqCst) == 1));
         setter.join().unwrap();
     });
 }
@@ -96,12 +96,12 @@ fn change_ends_a_wait_under_every_schedule() {
 #[test]
 fn stop_ends_all_waits() {
     explore(|| {
-        let (shared, _socket) = shared();
+        let (runtime, _socket) = runtime();
         let waiters = [1, 2].map(|_| {
-            let shared = shared.clone();
-            spawn(move || assert!(!shared.wait_until(Duration::MAX, || false)))
+            let runtime = runtime.clone();
+            spawn(move || assert!(!runtime.wait_until(Duration::MAX, || false)))
         });
-        shared.stop(None);
+        runtime.stop(None);
         for waiter in waiters {
             waiter.join().unwrap();
         }
@@ -113,11 +113,11 @@ fn stop_ends_all_waits() {
 #[test]
 fn stop_is_reported_with_the_same_reason_everywhere() {
     explore(|| {
-        let (shared, _socket) = shared();
-        let events = Subscribers::subscribe(&shared.subscribers, EventFilter::all(), 2);
+        let (runtime, _socket) = runtime();
+        let events = Subscribers::subscribe(&runtime.subscribers, EventFilter::all(), 2);
         let threads = [Some("first"), Some("second"), None].map(|reason| {
-            let shared = shared.clone();
-            spawn(move || shared.stop(reason))
+            let runtime = runtime.clone();
+            spawn(move || runtime.stop(reason))
         });
         for thread in threads {
             thread.join().unwrap();
@@ -126,7 +126,7 @@ fn stop_is_reported_with_the_same_reason_everywhere() {
             [Event::Stopped { panicked }] => panicked,
             ref other => panic!("{other:?}"),
         };
-        match (shared.check_running(), reported) {
+        match (runtime.check_running(), reported) {
             (Err(Error::ThreadPanicked(name)), Some(reported)) => assert_eq!(name, reported),
             (Err(Error::Stopped), None) => {}
             different => panic!("{different:?}"),
@@ -139,17 +139,17 @@ fn stop_is_reported_with_the_same_reason_everywhere() {
 #[test]
 fn waiting_datagrams_are_processed_before_a_suspicion() {
     explore(|| {
-        let (shared, socket) = shared();
-        let receiver = shared.clone();
+        let (runtime, socket) = runtime();
+        let receiver = runtime.clone();
         let receiver = spawn(move || receive(&receiver));
         for n in 1..3 {
             sleep(secs(1));
             socket.arrive(&[1], SocketAddr::from(([127, 0, 0, 1], 2)));
-            drain(&shared);
+            drain(&runtime);
             assert_eq!(elapsed(), secs(n));
-            assert_eq!(shared.stats().datagrams_received, n);
+            assert_eq!(runtime.stats().datagrams_received, n);
         }
-        shared.stop(None);
+        runtime.stop(None);
         receiver.join().unwrap();
     });
 }
@@ -158,10 +158,10 @@ fn waiting_datagrams_are_processed_before_a_suspicion() {
 #[test]
 fn stop_ends_the_wait_for_the_receiver() {
     explore(|| {
-        let (shared, _socket) = shared();
-        let (receiver, detector) = (shared.clone(), shared.clone());
+        let (runtime, _socket) = runtime();
+        let (receiver, detector) = (runtime.clone(), runtime.clone());
         let threads = [spawn(move || receive(&receiver)), spawn(move || drain(&detector))];
-        shared.stop(None);
+        runtime.stop(None);
         for thread in threads {
             thread.join().unwrap();
         }

@@ -40,7 +40,7 @@ pub enum Listed {
 ///
 /// A peer with no keys uses no memory for its map.
 #[derive(Clone, Debug)]
-pub struct Member {
+pub struct Peer {
     generation: u64,
     status: Status,
     /// Overrides the state in `status` for the application, until the next change or sign of life.
@@ -68,10 +68,10 @@ pub struct Member {
     pub was_confirmed: bool,
 }
 
-impl Member {
+impl Peer {
     /// Creates a peer from its first record.
     pub(super) fn new(now: Instant, record: &Record) -> Self {
-        let mut member = Member {
+        let mut member = Peer {
             generation: 0,
             status: record.status,
             reported: None,
@@ -215,7 +215,7 @@ impl Member {
         self.copy.as_ref().map_or(start, |copy| copy.progress())
     }
 
-    /// Like [`Member::progress`], but only as far as the copy has the transient entries too.
+    /// Like [`Peer::progress`], but only as far as the copy has the transient entries too.
     pub fn full_progress(&self) -> Progress {
         let progress = self.progress();
         let max_version = self.map().omitted().missing_after.unwrap_or(progress.max_version);

@@ -17,7 +17,7 @@ use crate::runtime::transport::Transport;
 use crate::stats::Stats;
 use crate::sync::{self, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering};
 
-pub(crate) struct Shared {
+pub(crate) struct Runtime {
     core: Mutex<Core>,
     /// Held during a long read. Locked before `core`.
     reader_turn: Mutex<()>,
@@ -139,13 +139,13 @@ impl Drop for Waiter<'_> {
     }
 }
 
-impl Shared {
+impl Runtime {
     pub(crate) fn new(
         core: Core,
         transport: Arc<dyn Transport>,
         chooser: Option<Chooser>,
-    ) -> Arc<Shared> {
-        Arc::new(Shared {
+    ) -> Arc<Runtime> {
+        Arc::new(Runtime {
             resolving: Mutex::default(),
             chooser: chooser.map(Mutex::new),
             core: Mutex::new(core),
@@ -210,7 +210,7 @@ impl Shared {
         read(&core, self.now())
     }
 
-    /// [`Shared::read`] for reads that take more than a few microseconds.
+    /// [`Runtime::read`] for reads that take more than a few microseconds.
     ///
     /// Such readers queue up among themselves, and each hands the lock straight to the next thread
     /// that waits for it. So however many of them there are, a writer or one of the node's threads

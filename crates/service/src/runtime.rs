@@ -24,7 +24,7 @@ use crate::seneca;
 use crate::stats::Counters;
 use crate::sync::{self, AtomicBool, AtomicU64, Ordering, Receiver, Sender, bounded};
 
-pub(crate) struct Shared {
+pub(crate) struct Runtime {
     pub(super) node: Node,
     /// The reserved key under which the actions are published. `None` if the service does not
     /// listen, or is closed.
@@ -71,29 +71,29 @@ pub(crate) struct Shared {
 
 /// A guard that counts a call or request as in progress.
 pub(super) struct Pending {
-    pub(super) shared: Arc<Shared>,
+    pub(super) runtime: Arc<Runtime>,
 }
 
 impl Pending {
-    pub(super) fn begin(shared: &Arc<Shared>) -> Pending {
-        shared.pending.fetch_add(1, Ordering::SeqCst);
-        Pending { shared: shared.clone() }
+    pub(super) fn begin(runtime: &Arc<Runtime>) -> Pending {
+        runtime.pending.fetch_add(1, Ordering::SeqCst);
+        Pending { runtime: runtime.clone() }
     }
 }
 
 impl Drop for Pending {
     fn drop(&mut self) {
-        self.shared.pending.fetch_sub(1, Ordering::SeqCst);
+        self.runtime.pending.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
-impl Shared {
+impl Runtime {
     pub(super) fn new(
         node: Node,
         extension: Option<Extension>,
         addr: Option<SocketAddr>,
         config: ServiceConfig,
-    ) -> Shared {
+    ) -> Runtime {
         let counters = Arc::new(Counters::default());
         let keys = Keys::of(&node);
         let started = sync::now();
@@ -104,7 +104,7 @@ impl Shared {
         let (open, ended) = bounded(0);
         let unsent = MemoryBudget::new(config.buffered_bytes);
         let directory = Directory::new(&node, &config, keys.clone(), &counters, &unsent);
-        Shared {
+        Runtime {
             node,
             extension: Mutex::new(extension),
             addr,
