@@ -16,8 +16,8 @@
 //! cargo run --example jobs -- 3 3 127.0.0.1:9003 127.0.0.1:9001
 //! ```
 //!
-//! Ctrl-C or SIGTERM drains a worker, which takes 8 to 24 seconds. All workers need the same list of
-//! jobs, with names of up to 240 bytes.
+//! Ctrl-C or SIGTERM drains a worker, which takes 8 to 24 seconds. All workers need the same list
+//! of jobs, with names of up to 240 bytes.
 //!
 //! Change the number of workers by one at a time, so that the old and new majorities overlap. To
 //! copy this file, you need the `signal-hook` crate.
@@ -37,7 +37,8 @@ pub const VOTE_TTL: Duration = Duration::from_secs(5);
 const STOP_TIME: Duration = Duration::from_secs(3);
 /// How long a job takes to move. By then, a worker that was cut off has stopped it.
 pub const WAIT: Duration = VOTE_TTL.saturating_add(STOP_TIME);
-/// A new worker takes no jobs for longer than a move takes, so a crash loop can't keep them waiting.
+/// A new worker takes no jobs for longer than a move takes, so a crash loop can't keep them
+/// waiting.
 const PROBATION: Duration = WAIT.saturating_add(Duration::from_secs(2));
 /// How long a job keeps running if no other worker gets ready to take it over.
 const MAX_HANDOVER: Duration = WAIT.saturating_mul(3);

@@ -1,8 +1,8 @@
 //! A usage counter that limits each client's requests per minute, across the whole cluster.
 //!
-//! Each process counts for itself, in shared keys that only it writes, and adds what the others have
-//! counted (a G-Counter; Shapiro et al., "A comprehensive study of CRDTs", 2011, section 3.1.1).
-//! It promises that:
+//! Each process counts for itself, in shared keys that only it writes, and adds what the others
+//! have counted (a G-Counter; Shapiro et al., "A comprehensive study of CRDTs", 2011, section
+//! 3.1.1). It promises that:
 //!
 //! - a rolling restart loses no count, and a crash at most its last second, as long as the network
 //!   keeps up. If a process can't hand over its counts, it exits with an error;
@@ -168,7 +168,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
         thread::sleep(TICK);
     }
-    // Stop taking requests first, here by keeping the lock. Leaving then hands over the last counts.
+    // Stop taking requests first, here by keeping the lock. Leaving then hands over the last
+    // counts.
     let mut usage = std::mem::ManuallyDrop::new(usage.lock().unwrap());
     usage.tick(UNIX_EPOCH.elapsed()?)?;
     Ok(node.leave(Duration::from_secs(60))?)

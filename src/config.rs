@@ -20,157 +20,29 @@ const DEFAULT_CLUSTER: &str = "grapevine";
 /// The maximum length of a key in bytes.
 pub(crate) const MAX_KEY_BYTES: usize = 256;
 
-/// A node's settings.
-///
-/// You can set the common ones through [`Node::builder`](crate::node::Node::builder). For the rest,
-/// start from a `Config`:
-///
-/// ```
-/// use grapevine::{Builder, Config};
-///
-/// let mut config = Config::default();
-/// config.max_datagram = 8_900; // jumbo frames
-/// let node = Builder::from(config).start()?;
-/// # Ok::<(), grapevine::Error>(())
-/// ```
+/// A node's settings, which the methods of [`Builder`](crate::Builder) describe. Not public API.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Config {
-    /// This node's name: 1 to 253 bytes of letters, digits and ASCII punctuation. Defaults to
-    /// `None`, in which case the node is known by its address.
-    ///
-    /// Names must be unique. If two members claim the same name, the first one keeps it. A node
-    /// that comes back under the same name at a new address replaces its failed predecessor and
-    /// [owns](crate::node::Node::owners) the same keys as before.
     pub name: Option<String>,
-    /// The availability zone or region that this node runs in, such as `eu-west-1a`: 1 to 32 ASCII
-    /// letters, digits and punctuation marks. Defaults to `None`.
-    ///
-    /// Members in the same zone are assumed to be close to each other, so most traffic stays within
-    /// the zone. Calls prefer providers in the caller's zone, and
-    /// [`spread_owners`](crate::node::Node::spread_owners) places replicas in different zones. A
-    /// missing or wrong zone only costs bandwidth and latency.
     pub zone: Option<String>,
-    /// The address to bind the UDP socket to. Defaults to `127.0.0.1:0`, which picks a free port
-    /// and is reachable only from this host.
-    ///
-    /// Use `0.0.0.0:PORT` to listen on all IPv4 addresses, or `[::]:PORT` for both IPv4 and IPv6.
     pub bind: SocketAddr,
-    /// The address that peers use to reach this node, which also identifies it in the cluster. Set
-    /// this if the node is behind NAT. Port 0 means the bound port.
-    ///
-    /// Defaults to the bound address. A node that binds to all addresses picks the first of these
-    /// that applies, preferring IPv4:
-    ///
-    /// - the address of [`interface`](Config::interface)
-    /// - the address that has a route to the seeds
-    /// - the host's only address
-    ///
-    /// On Linux, the node also sends from the chosen address.
-    ///
-    /// A node with seeds keeps revisiting this choice until it has met a peer, so it can
-    /// start before the network or DNS is up. While there is no clear choice, it uses a provisional
-    /// address and neither joins nor starts a cluster. When the address changes, the node's own
-    /// entries are reported as deleted at the old address and set at the new one.
     pub advertise: Option<SocketAddr>,
-    /// The network interface (such as `eth0`) or subnet (such as `10.0.0.0/8`) to take the
-    /// advertised address from when the node binds to all addresses. By default, any interface can
-    /// be chosen.
     pub interface: Option<String>,
-    /// The members to contact in order to join the cluster, each as `HOST:PORT`, or `HOST` for port
-    /// 9000. Empty by default, which starts a new cluster.
-    ///
-    /// If a hostname resolves to several addresses, they are contacted in turn. Hostnames are
-    /// resolved again on every join attempt. After that, they are refreshed about once a minute, or
-    /// once per interval while they don't point to any live member.
-    ///
-    /// You can give every node the same list. A node that finds itself in the list starts the
-    /// cluster if no member responds within three intervals.
     pub seeds: Vec<String>,
-    /// A directory in which the node saves the [shared keys](crate::SharedKeys) and up to 64 of its
-    /// peers. Defaults to `None`, in which case the node writes nothing to disk.
-    ///
-    /// With it, shared keys survive a restart of the whole cluster, and the node can fall back on
-    /// its remembered peers when no seed responds. Changes are saved within about a second, and
-    /// once more when the node stops.
-    ///
-    /// Each node needs its own directory, which is created if necessary. The node fails to start
-    /// with [`Error::DataDir`] if the directory is in use, holds another cluster's shared keys or
-    /// contains a damaged file, or if its cluster required encryption and the node doesn't.
-    ///
-    /// Unless the node is bound to a loopback address, this needs a [`Config::cluster`] name of
-    /// your own, so that the directory can't carry its keys into another cluster.
     pub data_dir: Option<PathBuf>,
-    /// The cluster name, 1 to 64 bytes long. Defaults to `grapevine`.
-    ///
-    /// Nodes in different clusters ignore each other.
     pub cluster: String,
-    /// The cluster's pre-shared encryption keys. Defaults to `None`, which leaves traffic
-    /// unencrypted.
-    ///
-    /// With a keyring, gossip and service calls are encrypted and authenticated. Datagrams that
-    /// fail authentication are dropped. [`KeyFile`](crate::keyring::file::KeyFile) reads keys from
-    /// a file.
     #[cfg(feature = "encryption")]
     pub keyring: Option<Keyring>,
-    /// The heartbeat interval, from 10 ms to 1 hour. Defaults to 1 second. Use the same value on
-    /// every node.
-    ///
-    /// A shorter interval detects failures sooner, at the cost of proportionally more idle traffic
-    /// and CPU time. Without packet loss, a failure is detected after one to three intervals. If
-    /// the interval is shorter than 300 ms, allow up to 300 ms more.
     pub interval: Duration,
-    /// How long routine changes are batched before they are sent, from 1 ms to 1 second. Defaults
-    /// to 100 ms or a quarter of the interval, whichever is shorter. Members may use different
-    /// periods.
-    ///
-    /// Rewriting one of the node's own keys, or a shared key with a TTL, within ten seconds is
-    /// routine. Everything else leaves at once wherever the link has room: messages, shared writes
-    /// and rare changes. A node sends these up to 25 times per period, and rare changes count as
-    /// routine while the cluster makes more than about one every three periods. Membership changes
-    /// never wait for this period.
-    ///
-    /// A longer period saves CPU time and datagrams in a busy cluster, but a routine change can
-    /// take about three periods to reach 100 members, so renew TTLs that much earlier.
     pub batch_period: Option<Duration>,
-    /// How many random members a node forwards an infrequent change to, from 1 to 16. Defaults to
-    /// 3.
-    ///
-    /// The node's four neighbors receive every change, regardless of this setting.
     pub fanout: usize,
-    /// Failure detection settings.
     pub detector: DetectorConfig,
-    /// How long peers and their maps are remembered after they fail or leave, from 10 intervals to
-    /// 30 days. Defaults to 1 hour.
-    ///
-    /// Tombstones for deleted keys are kept for one to two grace periods, unless their number
-    /// exceeds [`Limits::keys`].
-    ///
-    /// If a partition outlasts the grace period, the two sides forget each other and rely on seeds
-    /// to reconnect.
     pub grace: Duration,
-    /// The largest UDP payload that this node sends, from 576 to 65,507 bytes. Defaults to 1,400.
-    ///
-    /// Most datagrams are no larger than 1,152 bytes, which fits any path with an MTU of 1,200.
-    /// Only long transfers of maps and values try larger datagrams, and they fall back to small
-    /// ones if those get lost.
     pub max_datagram: usize,
-    /// The send budget for spreading changes, in bytes per second (or per interval, if that is
-    /// shorter). Ranges from `max_datagram` to 1 GiB and defaults to 1,048,576 (1 MiB). A node
-    /// sends each change about five times, so members can keep writing at a fifth of this rate.
-    ///
-    /// The budget covers rumors as well as the entries and large values that other members fetch.
-    /// When it runs out, the members with pending changes take turns, overwritten values are
-    /// skipped, and the node counts as [overloaded](crate::stats::Stats::overloaded). Membership
-    /// changes and joins are exempt. So is a one-off bulk write, because a node may always send a
-    /// few copies of its maps in a burst. Whatever the budget, a node sends no faster than its
-    /// links can carry.
     pub send_budget: usize,
-    /// Size limits for maps and queues.
     pub limits: Limits,
-    /// Keys to set before the node joins. Empty by default.
-    ///
-    /// Peers don't report the node as alive until they can read these keys.
     pub initial: Vec<(String, Value)>,
 }
 
@@ -223,7 +95,7 @@ pub struct DetectorConfig {
     /// A lower threshold detects failures sooner but causes more false positives.
     pub threshold: f64,
     /// How much extra time to allow for a late heartbeat, from 0 to 1,000
-    /// [intervals](crate::config::Config::interval). Defaults to 1. The allowance is never less
+    /// [intervals](crate::Builder::interval). Defaults to 1. The allowance is never less
     /// than 250 ms.
     pub tolerance: f64,
     /// How long an [isolated](crate::event::Event::Isolated) node waits before it reports its peers

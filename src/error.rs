@@ -19,18 +19,16 @@ use crate::member::Name;
 pub enum Error {
     /// A setting is out of range, or contradicts another one. The node was not started.
     #[error("invalid setting `{setting}`: {problem}")]
+    #[non_exhaustive]
     Config {
-        /// The name of the setting in [`Config`](crate::config::Config).
+        /// The name of the setting, such as `interval` or `limits.keys`.
         setting: &'static str,
         /// What is wrong, and which values are valid.
         problem: String,
     },
-    /// No setting has this name.
-    #[error("unknown setting `{0}`; check its spelling against the list of settings")]
-    #[strum(serialize = "config")]
-    UnknownSetting(String),
     /// The socket could not be bound. The node was not started.
     #[error("cannot bind {addr}: {}", bind_advice(.cause))]
+    #[non_exhaustive]
     Bind {
         /// The requested address.
         addr: SocketAddr,
@@ -52,7 +50,7 @@ pub enum Error {
         /// What is wrong and how to fix it. This never includes any of the file's contents.
         problem: String,
     },
-    /// The [data directory](crate::config::Config::data_dir) can't be opened, is in use, belongs to
+    /// The [data directory](crate::Builder::data_dir) can't be opened, is in use, belongs to
     /// another cluster or contains a damaged file. The node was not started, and the files are
     /// unchanged.
     #[error("cannot use the data directory {}: {problem}", .path.display())]
@@ -64,7 +62,7 @@ pub enum Error {
         problem: String,
     },
     /// A change to the shared keys is not in this node's
-    /// [data directory](crate::config::Config::data_dir), because the disk is full, read-only,
+    /// [data directory](crate::Builder::data_dir), because the disk is full, read-only,
     /// broken or too slow. The change has taken effect, and a running node keeps trying to save it.
     #[error(
         "the change to the shared keys has taken effect, but it is not saved in {}, so it could be \
@@ -211,9 +209,6 @@ pub enum Error {
         /// How long to wait before retrying.
         retry_after: Duration,
     },
-    /// The service already has an action with this pattern.
-    #[error("{0} is already being served; withdraw that action first")]
-    AlreadyServed(String),
     /// No known member has this name or address.
     #[error("unknown peer {}{}", .0, name_advice(.0))]
     UnknownPeer(Name),
@@ -264,6 +259,18 @@ impl Error {
     /// Returns a machine-readable error code, such as `map_full`.
     pub fn code(&self) -> &'static str {
         self.into()
+    }
+
+    /// Creates an [`Error::Config`] in one of our other crates. Not public API.
+    #[doc(hidden)]
+    pub fn config(setting: &'static str, problem: String) -> Error {
+        Error::Config { setting, problem }
+    }
+
+    /// Creates an [`Error::Bind`] in one of our other crates. Not public API.
+    #[doc(hidden)]
+    pub fn bind(addr: SocketAddr, cause: io::Error) -> Error {
+        Error::Bind { addr, cause }
     }
 
     /// Adds the key to an [`Error::Decode`].

@@ -43,7 +43,7 @@ pub enum Event {
         /// The peer's generation.
         generation: u64,
     },
-    /// A peer has joined or come back. Its name and [initial keys](crate::config::Config::initial)
+    /// A peer has joined or come back. Its name and [initial keys](crate::Builder::initial)
     /// are now available.
     #[non_exhaustive]
     PeerAlive {
@@ -144,7 +144,7 @@ pub enum Event {
         version: u64,
     },
     /// Another node uses the address that this node advertises. Give one of them a different
-    /// [`advertise`](crate::config::Config::advertise) address.
+    /// [`advertise`](crate::Builder::advertise) address.
     #[non_exhaustive]
     AddressConflict {
         /// The address that the conflict was reported from.
@@ -194,7 +194,7 @@ pub enum Event {
         panicked: Option<&'static str>,
     },
     /// A live peer is using this node's name. Give one of them a different
-    /// [`name`](crate::config::Config::name).
+    /// [`name`](crate::Builder::name).
     ///
     /// Both nodes get this event, at most once a minute, and both remain members. Whichever had the
     /// name first keeps it, and the other becomes a [duplicate](crate::member::Member::duplicate).
@@ -211,8 +211,8 @@ pub enum Event {
     /// You can't subscribe too late: if the node is ready already, a new subscription gets this
     /// event right away, after the [current state](EventFilter::with_current_state).
     Ready,
-    /// A peer has emitted [`Event::PeerFailed`] for this node, so it may have taken over this node's
-    /// work. Give that work up, or claim it again.
+    /// A peer has emitted [`Event::PeerFailed`] for this node, so it may have taken over this
+    /// node's work. Give that work up, or claim it again.
     ///
     /// The event comes once the peer lists this node as alive again, and also during the failure if
     /// the peer's datagrams still get through. One event can stand for many peers, and there is at

@@ -174,6 +174,7 @@ mod zone;
 mod error;
 #[cfg(feature = "encryption")]
 pub mod keyring;
+mod key;
 mod value;
 mod json_keys;
 mod event;

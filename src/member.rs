@@ -167,7 +167,7 @@ impl<'de> Deserialize<'de> for PeerAddr {
     }
 }
 
-/// A member's [configured name](crate::config::Config::name), or its address if it doesn't have
+/// A member's [configured name](crate::Builder::name), or its address if it doesn't have
 /// one. Serializes as a string.
 ///
 /// Methods that look up a member accept a name, an address string or a [`PeerAddr`]. You can always
@@ -388,7 +388,7 @@ pub struct Member {
     pub peer: PeerAddr,
     /// The member's name.
     pub name: Name,
-    /// The member's [zone](crate::config::Config::zone), if it has one.
+    /// The member's [zone](crate::Builder::zone), if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
     /// The member's start time in milliseconds since the Unix epoch, or a higher number if its

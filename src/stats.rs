@@ -6,6 +6,8 @@ use serde::{Serialize, Serializer};
 use strum::{IntoStaticStr, VariantArray};
 
 /// Why a node ignored a received datagram, or a part of it.
+///
+/// The reasons follow the wire protocol, so they may change in a minor release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
 #[non_exhaustive]
@@ -218,7 +220,7 @@ pub struct Stats {
     /// The number of [`Event::NameConflict`](crate::event::Event::NameConflict)s. It increases once
     /// a minute for as long as another live member uses this node's name.
     pub name_conflicts: u64,
-    /// The number of successful saves to the [data directory](crate::config::Config::data_dir).
+    /// The number of successful saves to the [data directory](crate::Builder::data_dir).
     pub saves: u64,
     /// The number of bytes that those saves wrote.
     pub saved_bytes: u64,

@@ -10,11 +10,9 @@ use serde::de::{self, DeserializeOwned, DeserializeSeed, MapAccess, SeqAccess, V
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 use crate::error::Error;
+pub use crate::key::Key;
 use crate::msgpack::{self, Write as _};
 use crate::portable::{BYTES_KEY, ExactNumbers, check_structure, is_bytes, tagged_bytes};
-
-/// The key of an entry.
-pub type Key = Arc<str>;
 
 /// The prefix of the keys that this library sets, for example to publish a service's actions.
 /// Applications cannot set or delete them, and see them only if they [ask](is_listed) for them.

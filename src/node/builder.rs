@@ -20,9 +20,6 @@ use crate::value::IntoValue;
 
 /// Configures and starts a [`Node`].
 ///
-/// See [`Config`] for the details of each setting. A few rarely needed settings have no builder
-/// method; to change those, fill in a `Config` and pass it to `Builder::from`.
-///
 /// The setters never fail. If a setting is invalid, [`Builder::start`] returns the error.
 ///
 /// ```no_run
@@ -62,7 +59,7 @@ impl Node {
 }
 
 impl Config {
-    /// Checks the settings and the [initial keys](Config::initial) without starting a node.
+    /// Checks the settings and the [initial keys](Builder::initial) without starting a node.
     ///
     /// # Errors
     /// Returns [`Error::Config`] for the first invalid setting or key.
@@ -83,6 +80,7 @@ impl Config {
     }
 }
 
+#[doc(hidden)]
 impl From<Config> for Builder {
     fn from(config: Config) -> Builder {
         Builder { config, has_bind: true, ..Builder::default() }
@@ -90,27 +88,35 @@ impl From<Config> for Builder {
 }
 
 impl Builder {
-    /// Sets the node's name, which must be unique in the cluster.
+    /// Sets this node's name: 1 to 253 bytes of letters, digits and ASCII punctuation. By default,
+    /// the node is known by its address.
     ///
-    /// By default, a node is known by its address. See [`Config::name`].
+    /// Names must be unique. If two members claim the same name, the first one keeps it. A node
+    /// that comes back under the same name at a new address replaces its failed predecessor and
+    /// [owns](crate::node::Node::owners) the same keys as before.
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.config.name = Some(name.into());
         self
     }
 
-    /// Sets the availability zone or region that the node runs in.
+    /// Sets the availability zone or region that this node runs in, such as `eu-west-1a`: 1 to 32
+    /// ASCII letters, digits and punctuation marks. By default, it has no zone.
     ///
-    /// By default, a node has no zone. See [`Config::zone`].
+    /// Members in the same zone are assumed to be close to each other, so most traffic stays within
+    /// the zone. Calls prefer providers in the caller's zone, and
+    /// [`spread_owners`](crate::node::Node::spread_owners) places replicas in different zones. A
+    /// missing or wrong zone only costs bandwidth and latency.
     #[must_use]
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.config.zone = Some(zone.into());
         self
     }
 
-    /// Sets the address to bind the UDP socket to. Port 0 picks a free port.
+    /// Sets the address to bind the UDP socket to. Defaults to `127.0.0.1:0`, which picks a free
+    /// port and is reachable only from this host.
     ///
-    /// Defaults to `127.0.0.1:0`, which other hosts can't reach. See [`Config::bind`].
+    /// Use `0.0.0.0:PORT` to listen on all IPv4 addresses, or `[::]:PORT` for both IPv4 and IPv6.
     #[must_use]
     pub fn bind(mut self, addr: impl ToSocketAddrs) -> Self {
         if let Some(addr) = self.resolve("bind", addr) {
@@ -120,10 +126,22 @@ impl Builder {
         self
     }
 
-    /// Sets the address that peers use to reach this node, for example from the other side of a
-    /// NAT.
+    /// Sets the address that peers use to reach this node, which also identifies it in the cluster.
+    /// Set this if the node is behind NAT. Port 0 means the bound port.
     ///
-    /// Port 0 means the bound port. See [`Config::advertise`] for how the default is chosen.
+    /// Defaults to the bound address. A node that binds to all addresses picks the first of these
+    /// that applies, preferring IPv4:
+    ///
+    /// - the address of [`interface`](Builder::interface)
+    /// - the address that has a route to the seeds
+    /// - the host's only address
+    ///
+    /// On Linux, the node also sends from the chosen address.
+    ///
+    /// A node with seeds keeps revisiting this choice until it has met a peer, so it can
+    /// start before the network or DNS is up. While there is no clear choice, it uses a provisional
+    /// address and neither joins nor starts a cluster. When the address changes, the node's own
+    /// entries are reported as deleted at the old address and set at the new one.
     #[must_use]
     pub fn advertise(mut self, addr: impl ToSocketAddrs) -> Self {
         if let Some(addr) = self.resolve("advertise", addr) {
@@ -132,9 +150,9 @@ impl Builder {
         self
     }
 
-    /// Sets the interface (`eth0`) or subnet (`10.0.0.0/8`) to take the advertised address from.
-    ///
-    /// See [`Config::interface`].
+    /// Sets the network interface (such as `eth0`) or subnet (such as `10.0.0.0/8`) to take the
+    /// advertised address from when the node binds to all addresses. By default, any interface can
+    /// be chosen.
     #[must_use]
     pub fn interface(mut self, interface: impl Into<String>) -> Self {
         self.config.interface = Some(interface.into());
@@ -144,42 +162,63 @@ impl Builder {
     /// Adds a seed, a member that this node contacts to join the cluster.
     ///
     /// Accepts `HOST:PORT`, `HOST` (for port 9000), a `SocketAddr` or a
-    /// [`PeerAddr`](crate::PeerAddr). See [`Config::seeds`].
+    /// [`PeerAddr`](crate::PeerAddr). See [`Builder::seeds`].
     #[must_use]
     pub fn seed(mut self, seed: impl ToString) -> Self {
         self.config.seeds.push(seed.to_string());
         self
     }
 
-    /// Adds several seeds. See [`Builder::seed`].
+    /// Adds members to contact in order to join the cluster, each as `HOST:PORT`, or `HOST` for
+    /// port
+    /// 9000. Without any, the node starts a new cluster.
+    ///
+    /// If a hostname resolves to several addresses, they are contacted in turn. Hostnames are
+    /// resolved again on every join attempt. After that, they are refreshed about once a minute, or
+    /// once per interval while they don't point to any live member.
+    ///
+    /// You can give every node the same list. A node that finds itself in the list starts the
+    /// cluster if no member responds within three intervals.
     #[must_use]
     pub fn seeds<S: ToString>(mut self, seeds: impl IntoIterator<Item = S>) -> Self {
         self.config.seeds.extend(seeds.into_iter().map(|seed| seed.to_string()));
         self
     }
 
-    /// Saves the shared keys and the known peers in `directory`, so that they survive a restart of
-    /// the whole cluster.
+    /// Sets a directory in which the node saves the [shared keys](crate::SharedKeys) and up to 64
+    /// of its peers. By default, the node writes nothing to disk.
     ///
-    /// See [`Config::data_dir`].
+    /// With it, shared keys survive a restart of the whole cluster, and the node can fall back on
+    /// its remembered peers when no seed responds. Changes are saved within about a second, and
+    /// once more when the node stops.
+    ///
+    /// Each node needs its own directory, which is created if necessary. The node fails to start
+    /// with [`Error::DataDir`] if the directory is in use, holds another cluster's shared keys or
+    /// contains a damaged file, or if its cluster required encryption and the node doesn't.
+    ///
+    /// Unless the node is bound to a loopback address, this needs a [`Builder::cluster`] name of
+    /// your own, so that the directory can't carry its keys into another cluster.
     #[must_use]
     pub fn data_dir(mut self, directory: impl Into<PathBuf>) -> Self {
         self.config.data_dir = Some(directory.into());
         self
     }
 
-    /// Sets the cluster name. Nodes in different clusters ignore each other.
+    /// Sets the cluster name, 1 to 64 bytes long. Defaults to `grapevine`.
     ///
-    /// Defaults to `grapevine`. See [`Config::cluster`].
+    /// Nodes in different clusters ignore each other.
     #[must_use]
     pub fn cluster(mut self, name: impl Into<String>) -> Self {
         self.config.cluster = name.into();
         self
     }
 
-    /// Enables encryption with the keys in `keyring`.
+    /// Sets the cluster's pre-shared encryption keys. By default, traffic is
+    /// unencrypted.
     ///
-    /// Encryption is off by default. See [`Config::keyring`].
+    /// With a keyring, gossip and service calls are encrypted and authenticated. Datagrams that
+    /// fail authentication are dropped. [`KeyFile`](crate::keyring::file::KeyFile) reads keys from
+    /// a file.
     #[cfg(feature = "encryption")]
     #[must_use]
     pub fn keyring(mut self, keyring: Keyring) -> Self {
@@ -188,9 +227,12 @@ impl Builder {
         self
     }
 
-    /// Sets the heartbeat interval, from 10 ms to 1 hour.
+    /// Sets the heartbeat interval, from 10 ms to 1 hour. Defaults to 1 second. Use the same value
+    /// on every node.
     ///
-    /// Defaults to 1 second. See [`Config::interval`].
+    /// A shorter interval detects failures sooner, at the cost of proportionally more idle traffic
+    /// and CPU time. Without packet loss, a failure is detected after one to three intervals. If
+    /// the interval is shorter than 300 ms, allow up to 300 ms more.
     #[must_use]
     pub fn interval(mut self, interval: Duration) -> Self {
         self.config.interval = interval;
@@ -198,18 +240,27 @@ impl Builder {
     }
 
     /// Sets how long routine changes are batched before they are sent, from 1 ms to 1 second.
+    /// Defaults to 100 ms or a quarter of the interval, whichever is shorter. Members may use
+    /// different periods.
     ///
-    /// Defaults to 100 ms or a quarter of the interval, whichever is shorter. See
-    /// [`Config::batch_period`].
+    /// Rewriting one of the node's own keys, or a shared key with a TTL, within ten seconds is
+    /// routine. Everything else leaves at once wherever the link has room: messages, shared writes
+    /// and rare changes. A node sends these up to 25 times per period, and rare changes count as
+    /// routine while the cluster makes more than about one every three periods. Membership changes
+    /// never wait for this period.
+    ///
+    /// A longer period saves CPU time and datagrams in a busy cluster, but a routine change can
+    /// take about three periods to reach 100 members, so renew TTLs that much earlier.
     #[must_use]
     pub fn batch_period(mut self, period: Duration) -> Self {
         self.config.batch_period = Some(period);
         self
     }
 
-    /// Sets how many random members an infrequent change is forwarded to, from 1 to 16.
+    /// Sets how many random members a node forwards an infrequent change to, from 1 to 16. Defaults
+    /// to 3.
     ///
-    /// Defaults to 3. See [`Config::fanout`].
+    /// The node's four neighbors receive every change, regardless of this setting.
     #[must_use]
     pub fn fanout(mut self, fanout: usize) -> Self {
         self.config.fanout = fanout;
@@ -223,12 +274,45 @@ impl Builder {
         self
     }
 
-    /// Sets how long peers are remembered after they fail or leave, from 10 intervals to 30 days.
+    /// Sets how long peers and their maps are remembered after they fail or leave, from 10
+    /// intervals to 30 days. Defaults to 1 hour.
     ///
-    /// Defaults to 1 hour. See [`Config::grace`].
+    /// Tombstones for deleted keys are kept for one to two grace periods, unless their number
+    /// exceeds [`Limits::keys`].
+    ///
+    /// If a partition outlasts the grace period, the two sides forget each other and rely on seeds
+    /// to reconnect.
     #[must_use]
     pub fn grace(mut self, grace: Duration) -> Self {
         self.config.grace = grace;
+        self
+    }
+
+    /// Sets the largest UDP payload that this node sends, from 576 to 65,507 bytes. Defaults to
+    /// 1,400.
+    ///
+    /// Most datagrams are no larger than 1,152 bytes, which fits any path with an MTU of 1,200.
+    /// Only long transfers of maps and values try larger datagrams, and they fall back to small
+    /// ones if those get lost.
+    #[must_use]
+    pub fn max_datagram(mut self, bytes: usize) -> Self {
+        self.config.max_datagram = bytes;
+        self
+    }
+
+    /// Sets the send budget for spreading changes, in bytes per second (or per interval, if that is
+    /// shorter). Ranges from `max_datagram` to 1 GiB and defaults to 1,048,576 (1 MiB). A node
+    /// sends each change about five times, so members can keep writing at a fifth of this rate.
+    ///
+    /// The budget covers rumors as well as the entries and large values that other members fetch.
+    /// When it runs out, the members with pending changes take turns, overwritten values are
+    /// skipped, and the node counts as [overloaded](crate::stats::Stats::overloaded). Membership
+    /// changes and joins are exempt. So is a one-off bulk write, because a node may always send a
+    /// few copies of its maps in a burst. Whatever the budget, a node sends no faster than its
+    /// links can carry.
+    #[must_use]
+    pub fn send_budget(mut self, bytes_per_second: usize) -> Self {
+        self.config.send_budget = bytes_per_second;
         self
     }
 
@@ -239,10 +323,9 @@ impl Builder {
         self
     }
 
-    /// Sets a key before the node joins, so that peers can read it as soon as they see the node
-    /// alive.
+    /// Sets a key before the node joins.
     ///
-    /// See [`Config::initial`].
+    /// Peers don't report the node as alive until they can read these keys.
     #[must_use]
     pub fn initial(mut self, key: impl Into<String>, value: impl IntoValue) -> Self {
         match value.into_value() {
@@ -252,7 +335,7 @@ impl Builder {
         self
     }
 
-    /// Sends and receives over `transport` instead of a UDP socket. [`Config::bind`] is then
+    /// Sends and receives over `transport` instead of a UDP socket. [`Builder::bind`] is then
     /// ignored.
     #[must_use]
     pub fn transport(mut self, transport: Arc<dyn Transport>) -> Self {
@@ -292,7 +375,7 @@ impl Builder {
     ///
     /// There is one case in which this blocks on DNS: the node binds to all addresses, the host has
     /// several, and the seeds' hostnames must be resolved to decide which one to advertise. After
-    /// one second, the node starts anyway and decides later; see [`Config::advertise`].
+    /// one second, the node starts anyway and decides later; see [`Builder::advertise`].
     ///
     /// The node's threads inherit the calling thread's signal mask. If you handle signals with
     /// `sigwait` or `signalfd`, block them before you start the node.

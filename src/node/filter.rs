@@ -62,7 +62,7 @@ impl MemberFilter {
         self.and(Condition::IsPeer)
     }
 
-    /// Keeps only the members in this [zone](crate::config::Config::zone).
+    /// Keeps only the members in this [zone](crate::Builder::zone).
     pub fn in_zone(self, zone: impl Into<String>) -> Self {
         self.and(Condition::Zone(zone.into()))
     }
@@ -85,6 +85,7 @@ impl MemberFilter {
     /// printed as compact JSON.
     ///
     /// This is meant for filters typed by a user, where `80` should match both `80` and `"80"`.
+    #[doc(hidden)]
     pub fn with_text(self, key: impl Into<String>, text: impl Into<String>) -> Self {
         let wanted = Value::encode(&text.into()).ok();
         self.and(Condition::HasValue { key: key.into(), wanted, matches: has_text })

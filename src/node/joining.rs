@@ -40,7 +40,7 @@ impl Node {
     /// If this node already has peers, the two clusters merge. At least one seed must respond, even
     /// if this node is in the list.
     ///
-    /// Seeds use the same format as [`Config::seeds`](crate::config::Config::seeds). They are
+    /// Seeds use the same format as [`Builder::seeds`](crate::Builder::seeds). They are
     /// contacted only until the call returns, but a seed that responds late still merges the
     /// clusters. With an empty list, this is equivalent to [`Node::wait_joined`].
     ///

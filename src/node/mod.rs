@@ -200,7 +200,7 @@ impl Node {
     /// Returns this node's advertised address, which identifies it in the cluster.
     ///
     /// If the node binds to all addresses and has seeds, this can change until the node has met a
-    /// peer; see [`Config::advertise`].
+    /// peer; see [`Builder::advertise`].
     pub fn addr(&self) -> PeerAddr {
         self.with_core(|core, _| core.me())
     }
@@ -225,7 +225,7 @@ impl Node {
 
     /// Tells every member to forget a peer that has failed or left, along with its map.
     ///
-    /// This happens automatically after the [`grace`](Config::grace) period, but you can do it
+    /// This happens automatically after the [`grace`](Builder::grace) period, but you can do it
     /// sooner for a peer that you know is gone for good. If the peer does come back, it is added
     /// again.
     ///
@@ -298,8 +298,8 @@ impl Node {
     ///
     /// You can still read its last known state. Its port is free when this returns.
     ///
-    /// A node with a [data directory](Config::data_dir) saves any remaining changes and unlocks the
-    /// directory before this returns, however long the disk takes.
+    /// A node with a [data directory](Builder::data_dir) saves any remaining changes and unlocks
+    /// the directory before this returns, however long the disk takes.
     pub fn stop(&self) {
         self.inner.stop();
     }

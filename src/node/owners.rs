@@ -54,7 +54,7 @@ impl Node {
         self.candidates(filter).owners(key, count)
     }
 
-    /// Like [`Node::owners`], but spreads the result over [zones](crate::config::Config::zone): no
+    /// Like [`Node::owners`], but spreads the result over [zones](crate::Builder::zone): no
     /// zone gets a second member before every zone has one, and so on. Use it to place replicas.
     ///
     /// The first member is the same as with `owners`. Members without a zone count as one zone.

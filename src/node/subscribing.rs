@@ -26,7 +26,7 @@ impl Node {
     /// node.set("a", &1)?;
     /// # let _watchdog = grapevine_watchdog::start();
     /// assert_eq!(events.recv(), Some(Event::Ready));
-    /// assert!(matches!(events.recv(), Some(Event::Update { key, .. }) if &*key == "a"));
+    /// assert!(matches!(events.recv(), Some(Event::Update { key, .. }) if key == "a"));
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn subscribe(&self, filter: EventFilter) -> Subscription {

@@ -115,7 +115,7 @@ impl SharedKeys {
     /// Blocks until you can rely on reads, or until `timeout` elapses.
     ///
     /// That is normally when the node has joined. But a node that has a saved table in its
-    /// [data directory](crate::Config::data_dir), and hasn't joined 10 seconds after its start,
+    /// [data directory](crate::Builder::data_dir), and hasn't joined 10 seconds after its start,
     /// falls back on that table. It still isn't ready then, and writes fail immediately until it
     /// has joined.
     ///
@@ -329,7 +329,7 @@ impl SharedWrite {
     /// same key. That usually takes one round trip, or a few in a busy cluster. If the node has no
     /// peers at all, alive or failed, it doesn't wait for a copy.
     ///
-    /// If this node has a [data directory](crate::Config::data_dir), this also waits until the
+    /// If this node has a [data directory](crate::Builder::data_dir), this also waits until the
     /// write is on its disk, so that it would survive the whole cluster losing power.
     ///
     /// # Errors

@@ -168,7 +168,7 @@ impl Inbox {
     fn report_loss(&self, maps: &mut Maps<'_>) {
         maps.stats().message_losses += 1;
         for subscribers in self.subscribers.values() {
-            subscribers.lock().publish(&Delivery::Missed { count: 0 });
+            subscribers.lock().publish(&Delivery::Missed { count: None });
         }
     }
 

@@ -84,10 +84,12 @@ pub enum Delivery {
     /// A message.
     Message(Message),
     /// Messages may have been lost, so reload whatever they keep up to date.
+    #[non_exhaustive]
     Missed {
-        /// The number of deliveries that were dropped because the subscriber fell behind, or 0 if
-        /// the number of lost messages is unknown.
-        count: u64,
+        /// The number of deliveries that were dropped because the subscriber fell behind, or `None`
+        /// if the number of lost messages is unknown, which is serialized as 0.
+        #[serde(serialize_with = "zero_if_unknown")]
+        count: Option<u64>,
     },
 }
 
@@ -191,6 +193,10 @@ impl Topic {
     }
 }
 
+fn zero_if_unknown<S: serde::Serializer>(count: &Option<u64>, out: S) -> Result<S::Ok, S::Error> {
+    out.serialize_u64(count.unwrap_or(0))
+}
+
 impl Message {
     /// Decodes the payload as a `T`.
     ///
@@ -214,14 +220,14 @@ impl Published for Delivery {
     }
 
     fn missed(count: u64) -> Self {
-        Delivery::Missed { count }
+        Delivery::Missed { count: Some(count) }
     }
 
     fn count(&self) -> u64 {
         match self {
             Delivery::Message(_) => 1,
             // A notice must leave a trace when it is dropped, even if its count is unknown.
-            Delivery::Missed { count } => (*count).max(1),
+            Delivery::Missed { count } => count.unwrap_or(1),
         }
     }
 

@@ -191,7 +191,7 @@ fn count_deliveries(deliveries: &Subscription<Delivery>, inbox: &Mutex<Inbox>) {
     for delivery in deliveries {
         match delivery {
             Delivery::Message(_) => inbox.lock().received += 1,
-            Delivery::Missed { count } => inbox.lock().missed += count,
+            Delivery::Missed { count, .. } => inbox.lock().missed += count.unwrap_or(0),
         }
     }
 }

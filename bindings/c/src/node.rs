@@ -75,7 +75,9 @@ pub unsafe extern "C" fn gv_start(settings: *const *const c_char) -> *mut gv_nod
             if value.is_null() {
                 return Err(Problem::new("config", format!("the setting `{name}` has no value")));
             }
-            chosen.set(&name, &unsafe { text(&name, value) }?)?;
+            chosen
+                .set(&name, &unsafe { text(&name, value) }?)
+                .map_err(|error| Problem::new("config", error.to_string()))?;
             next = unsafe { next.add(2) };
         }
         prepare_with_log()?;

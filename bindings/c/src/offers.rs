@@ -32,7 +32,9 @@ pub unsafe extern "C" fn gv_offer(node: *mut gv_node, pattern: *const c_char) ->
         // The service limits the calls of all inboxes.
         let inbox = borrow(node)?.service.inbox(usize::MAX).pollable()?;
         // SAFETY: the caller follows the contract in grapevine.h.
-        inbox.add(&*unsafe { text("pattern", pattern) }?, None)?;
+        inbox
+            .add(&*unsafe { text("pattern", pattern) }?, None)
+            .map_err(|error| Problem::new(error.code(), error.to_string()))?;
         Ok(give(inbox))
     })
 }

@@ -109,9 +109,9 @@ fn message_of(delivery: &Delivery, texts: &mut Texts) -> gv_message {
                 json,
             }
         }
-        Delivery::Missed { count } => gv_message {
+        Delivery::Missed { count, .. } => gv_message {
             // In C, 0 means that this is a message.
-            missed: (*count).max(1),
+            missed: count.unwrap_or(1),
             topic: null(),
             peer: null(),
             name: null(),

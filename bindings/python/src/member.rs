@@ -62,7 +62,10 @@ impl Member {
         // Both steps may query DNS.
         let started: Result<Service> = py.detach(|| {
             let mut chosen = Settings::for_application();
-            settings.iter().try_for_each(|(name, text)| chosen.set(name, text))?;
+            settings
+                .iter()
+                .try_for_each(|(name, text)| chosen.set(name, text))
+                .map_err(|error| Problem::new("config", error.to_string()))?;
             Ok(chosen.start()?)
         });
         Ok(Member(Owned::new(started?)))
@@ -221,7 +224,7 @@ impl Member {
     fn offer(&self, pattern: &str) -> Result<Source> {
         // The service limits the calls of all inboxes.
         let inbox = self.with(|it| it.inbox(usize::MAX))?.pollable()?;
-        inbox.add(pattern, None)?;
+        inbox.add(pattern, None).map_err(|error| Problem::new(error.code(), error.to_string()))?;
         Ok(Source::new(Kind::Calls(inbox)))
     }
 

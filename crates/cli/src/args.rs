@@ -11,7 +11,7 @@ use clap::{
     ValueHint,
 };
 use clap_complete::Shell;
-use grapevine_embed::settings::{Setting, Settings};
+use grapevine_embed::settings::{Setting, SettingError, Settings};
 use log::LevelFilter;
 
 use crate::help;
@@ -135,10 +135,10 @@ impl SettingArgs {
         settings
     }
 
-    pub fn settings(&self) -> Result<Settings, grapevine::Error> {
+    pub fn settings(&self) -> Result<Settings, SettingError> {
         let mut settings = SettingArgs::defaults();
         self.0.iter().try_for_each(|(name, text)| settings.set(name, text))?;
-        settings.complete()
+        Ok(settings.complete()?)
     }
 }
 

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 
 use grapevine::Error;
 use grapevine::support::hide_keys;
+use grapevine_embed::settings::SettingError;
 
 use crate::plain::printable;
 
@@ -48,11 +49,20 @@ impl Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         match error {
-            Error::Config { setting, problem } => {
+            Error::Config { setting, problem, .. } => {
                 let problem = problem.replace("`listen`", "--listen").replace("`bind`", "--bind");
                 Failure::Usage(format!("--{}: {problem}", setting.replace(['.', '_'], "-")))
             }
             error => Failure::failed(error),
+        }
+    }
+}
+
+impl From<SettingError> for Failure {
+    fn from(error: SettingError) -> Failure {
+        match error {
+            SettingError::Invalid(error) => error.into(),
+            SettingError::Unknown(_) => Failure::Usage(error.to_string()),
         }
     }
 }

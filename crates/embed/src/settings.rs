@@ -12,7 +12,7 @@
 //! settings.set("limits.keys", "1000")?;
 //! settings.set("set", "port=80")?;
 //! let service = settings.start()?;
-//! # Ok::<(), grapevine::Error>(())
+//! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
 use std::fmt;
@@ -176,17 +176,28 @@ impl Setting {
     /// Returns the setting with this name.
     ///
     /// # Errors
-    /// Returns [`Error::UnknownSetting`] if there is no such setting.
-    pub fn named(name: &str) -> Result<&'static Setting, Error> {
+    /// Returns [`SettingError::Unknown`] if there is no such setting.
+    pub fn named(name: &str) -> Result<&'static Setting, SettingError> {
         let matches = |known: &str| known == name || known.replace('.', "_") == name;
         let found = Setting::ALL.iter().find(|setting| matches(setting.name));
-        found.ok_or_else(|| Error::UnknownSetting(hide_keys(name)))
+        found.ok_or_else(|| SettingError::Unknown(hide_keys(name)))
     }
 
     /// Returns this setting's value in `settings`, or `None` if it is unset or a list.
     pub fn value(&self, settings: &Settings) -> Option<String> {
         (self.show)(settings)
     }
+}
+
+/// Why a setting can't be changed by name.
+#[derive(Debug, thiserror::Error)]
+pub enum SettingError {
+    /// No setting has this name.
+    #[error("unknown setting `{0}`; check its spelling against the list of settings")]
+    Unknown(String),
+    /// The value is invalid.
+    #[error(transparent)]
+    Invalid(#[from] Error),
 }
 
 impl fmt::Debug for Setting {
@@ -208,9 +219,9 @@ impl Settings {
     /// error, because it would turn a protection off.
     ///
     /// # Errors
-    /// Returns [`Error::UnknownSetting`] if there is no such setting, or [`Error::Config`] if
-    /// `text` can't be parsed.
-    pub fn set(&mut self, name: &str, text: &str) -> Result<(), Error> {
+    /// Returns [`SettingError::Unknown`] if there is no such setting, or [`SettingError::Invalid`]
+    /// if `text` can't be parsed.
+    pub fn set(&mut self, name: &str, text: &str) -> Result<(), SettingError> {
         let setting = Setting::named(name)?;
         if text.trim().is_empty() {
             let problem = match setting.name {
@@ -218,17 +229,15 @@ impl Settings {
                 "pin" => "it is empty; give a pattern, or leave it out to allow every action",
                 _ => return Ok(()),
             };
-            return Err(Error::Config { setting: setting.name, problem: problem.to_owned() });
+            return Err(Error::config(setting.name, problem.to_owned()).into());
         }
         let text = match setting.name {
             "bind" => &with_port(text.trim(), DEFAULT_PORT),
             "advertise" => &with_port(text.trim(), 0),
             _ => text,
         };
-        (setting.set)(self, text).map_err(|problem| Error::Config {
-            setting: setting.name,
-            problem: hide_keys(&problem),
-        })?;
+        (setting.set)(self, text)
+            .map_err(|problem| Error::config(setting.name, hide_keys(&problem)))?;
         if setting.name == "bind" {
             self.has_bind = true;
         }
@@ -261,7 +270,7 @@ impl Settings {
         if needs_keys && key_file.is_none() && node.keyring.is_none() {
             let problem = "GRAPEVINE_KEY_FILE is set, but only the agent reads it; pass its value \
                            as this setting, or unset it to run without encryption";
-            return Err(Error::Config { setting: "key_file", problem: problem.to_owned() });
+            return Err(Error::config("key_file", problem.to_owned()));
         }
         let mut gossip = Builder::from(node);
         if let Some(file) = key_file {

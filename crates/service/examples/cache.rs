@@ -1,10 +1,10 @@
 //! A sharded cache with invalidation. One member loads each key from the database, and the others
 //! get it from that member and keep a copy.
 //!
-//! The owner may not have seen an invalidation yet when another member asks it for the new value. So
-//! every request says how old the value may be, and every reply how old it is, like `max-age` and
-//! `Age` in HTTP (RFC 9111, section 4.2.3). That needs neither versions nor synchronized clocks.
-//! It promises that:
+//! The owner may not have seen an invalidation yet when another member asks it for the new value.
+//! So every request says how old the value may be, and every reply how old it is, like `max-age`
+//! and `Age` in HTTP (RFC 9111, section 4.2.3). That needs neither versions nor synchronized
+//! clocks. It promises that:
 //!
 //! - on a healthy network, no read is stale a second after `invalidate`;
 //! - whatever crashes or is cut off, no read gets a value that was loaded over `max_age` before;

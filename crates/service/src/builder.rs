@@ -12,8 +12,6 @@ use crate::pattern::{IntoPattern, Pattern};
 
 /// Configures and starts a [`Service`], together with its node.
 ///
-/// [`ServiceConfig`] describes each setting, with its range and default.
-///
 /// ```no_run
 /// use grapevine_service::Service;
 ///
@@ -40,6 +38,7 @@ impl Service {
     }
 }
 
+#[doc(hidden)]
 impl From<ServiceConfig> for ServiceBuilder {
     fn from(config: ServiceConfig) -> ServiceBuilder {
         ServiceBuilder { config, ..ServiceBuilder::default() }
@@ -69,30 +68,39 @@ impl ServiceBuilder {
         self
     }
 
-    /// Accepts calls on this TCP address. If you don't listen, the service can make calls but not
-    /// receive them from other nodes. See [`ServiceConfig::listen`].
+    /// Sets the TCP address on which to accept calls. By default there is none, so the service can
+    /// make calls but not receive them from other nodes.
+    ///
+    /// Port 0 selects a free port.
     #[must_use]
     pub fn listen(mut self, addr: impl ToSocketAddrs) -> Self {
         self.config.listen = self.one_addr("listen", addr).or(self.config.listen);
         self
     }
 
-    /// Accepts unencrypted calls on this TCP address. See [`ServiceConfig::listen_plain`].
+    /// Sets a TCP address on which to accept unencrypted calls, even if the node has encryption
+    /// keys. Default: none.
+    ///
+    /// Use this for Seneca and other clients that can't encrypt. Anyone who can reach the address
+    /// can call the actions that the pins allow, and anyone on the network path can read and modify
+    /// the calls. The address isn't advertised to the cluster. Port 0 selects a free port.
     #[must_use]
     pub fn listen_plain(mut self, addr: impl ToSocketAddrs) -> Self {
         self.config.listen_plain = self.one_addr("listen_plain", addr).or(self.config.listen_plain);
         self
     }
 
-    /// Sets the address that other nodes use to call this service. See
-    /// [`ServiceConfig::advertise`].
+    /// Sets the address that other nodes use to call this service. Defaults to the bound address,
+    /// with the node's IP address in place of a wildcard. Port 0 stands for the bound port.
     #[must_use]
     pub fn advertise(mut self, addr: impl ToSocketAddrs) -> Self {
         self.config.advertise = self.one_addr("service.advertise", addr).or(self.config.advertise);
         self
     }
 
-    /// Adds a pattern to the allowlist for incoming calls. See [`ServiceConfig::pins`].
+    /// Adds a pin to the allowlist for incoming calls. A message must match a pin, and can only run
+    /// an action whose pattern includes that pin, or the action that the pin itself would call. The
+    /// default is an empty list, which allows every action. Local calls are never restricted.
     #[must_use]
     pub fn pin(mut self, pin: impl IntoPattern) -> Self {
         if let Some(pin) = self.pattern("pin", pin) {
@@ -101,8 +109,8 @@ impl ServiceBuilder {
         self
     }
 
-    /// Adds a service outside the cluster, at `HOST:PORT`, as a provider for messages that match
-    /// `pin`. See [`ServiceConfig::clients`].
+    /// Adds a service outside the cluster, such as a Seneca service, with its `HOST:PORT` and a
+    /// pattern for the messages to send there. These calls aren't encrypted.
     #[must_use]
     pub fn client(mut self, addr: impl Into<String>, pin: impl IntoPattern) -> Self {
         if let Some(pin) = self.pattern("client", pin) {
@@ -111,42 +119,58 @@ impl ServiceBuilder {
         self
     }
 
-    /// Sets the default timeout for calls. See [`ServiceConfig::timeout`].
+    /// Sets the default timeout for calls, from 1 ms to 24 h. Default: 22.222 s, as in Seneca 3.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.config.timeout = timeout;
         self
     }
 
-    /// Sets whether calls prefer providers in this node's zone. See [`ServiceConfig::prefer_zone`].
+    /// Sets whether calls stay within this node's [zone](grapevine::Builder::zone) as long as it
+    /// has a working provider. Sharded calls ignore zones. Default: `true`.
+    ///
+    /// Turn it off if a zone has too few providers for its callers.
     #[must_use]
     pub fn prefer_zone(mut self, prefer_zone: bool) -> Self {
         self.config.prefer_zone = prefer_zone;
         self
     }
 
-    /// Sets the number of handler threads per action. See [`ServiceConfig::workers`].
+    /// Sets how many handlers can run concurrently for each action, from 1 to 1,024. Default: 16.
+    ///
+    /// A handler doesn't count while it waits for a nested call. Threads start on demand and exit
+    /// after ten idle seconds.
     #[must_use]
     pub fn workers(mut self, workers: usize) -> Self {
         self.config.workers = workers;
         self
     }
 
-    /// Sets how many calls per action can wait for a thread. See [`ServiceConfig::queue`].
+    /// Sets how many calls per action can wait for a thread, from 1 to 1,048,576. Calls beyond that
+    /// are refused as `overloaded`. Default: 4,096.
     #[must_use]
     pub fn queue(mut self, queue: usize) -> Self {
         self.config.queue = queue;
         self
     }
 
-    /// Sets the maximum message size. See [`ServiceConfig::message_bytes`].
+    /// Sets the maximum size of a message in bytes, including its envelope, from 1 KiB to 1 GiB.
+    /// Default: 8 MiB.
     #[must_use]
     pub fn message_bytes(mut self, bytes: usize) -> Self {
         self.config.message_bytes = bytes;
         self
     }
 
-    /// Sets the memory budget for messages. See [`ServiceConfig::buffered_bytes`].
+    /// Sets the memory budget, in bytes, for messages that are being received, queued or handled,
+    /// from `message_bytes` × 4 to 1 TiB. Default: 64 MiB.
+    ///
+    /// What counts is a message's size after parsing, which can be many times its length. If the
+    /// budget is used up, a message waits for up to one second before it is refused as
+    /// `overloaded`.
+    ///
+    /// There are three more budgets of the same size: for call results, for plaintext requests that
+    /// are still arriving or came through `listen_plain`, and for data buffered for slow readers.
     #[must_use]
     pub fn buffered_bytes(mut self, bytes: usize) -> Self {
         self.config.buffered_bytes = bytes;
@@ -161,7 +185,10 @@ impl ServiceBuilder {
         self
     }
 
-    /// Sets the maximum number of incoming connections. See [`ServiceConfig::connections`].
+    /// Sets the maximum number of incoming connections, from 1 to 65,536. At the limit, a new
+    /// connection replaces the longest-idle one, or is refused if none is idle. Default: 2,048.
+    ///
+    /// Whatever you set, they get at most half of the process's file descriptors (`ulimit -n`).
     #[must_use]
     pub fn connections(mut self, connections: usize) -> Self {
         self.config.connections = connections;
@@ -176,10 +203,19 @@ impl ServiceBuilder {
         self
     }
 
-    /// Sets the timeout for connecting to a provider. See [`ServiceConfig::connect_timeout`].
+    /// Sets the timeout for connecting to a provider, from 1 ms to 1 min. If the provider is a
+    /// cluster member, the handshake that follows gets the same amount of time. Default: 1 s.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.config.connect_timeout = timeout;
+        self
+    }
+
+    /// Sets how many events are buffered for a slow subscriber, from 1 to 1,048,576. Default:
+    /// 1,024.
+    #[must_use]
+    pub fn events(mut self, events: usize) -> Self {
+        self.config.events = events;
         self
     }
 
@@ -187,8 +223,8 @@ impl ServiceBuilder {
     /// sockets are bound.
     ///
     /// # Errors
-    /// Returns [`Error::Config`] if an address or pattern is invalid, as well as any error from
-    /// [`Builder::start`] or [`Service::start`].
+    /// Returns [`Error::Config`] if a setting is invalid, [`Error::Bind`] if an address can't be
+    /// bound, [`Error::Stopped`] if your node has stopped, and any error from [`Builder::start`].
     pub fn start(self) -> Result<Service, Error> {
         if let Some(error) = self.first_error {
             return Err(error);

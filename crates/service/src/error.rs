@@ -58,7 +58,7 @@ pub enum ActError {
     /// sent with invalid options. Nothing was run.
     InvalidMessage(String),
     /// The message is longer than
-    /// [`ServiceConfig::message_bytes`](crate::ServiceConfig::message_bytes). Nothing was run.
+    /// [`ServiceBuilder::message_bytes`](crate::ServiceBuilder::message_bytes). Nothing was run.
     #[non_exhaustive]
     MessageTooLarge {
         /// The length of the message in bytes.

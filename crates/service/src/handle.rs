@@ -15,6 +15,7 @@ use crate::client::directory::{PATTERNS, ServiceEvent, ServiceInfo};
 use crate::cluster;
 use crate::config::{LONGEST, ServiceConfig, config};
 use crate::error::{ActError, Failure};
+use crate::lock::MutexGuard;
 use crate::message::IntoMessage;
 use crate::pattern::{IntoPattern, Pattern};
 use crate::runtime::Runtime;
@@ -53,13 +54,6 @@ pub(super) struct Bound {
     connections: Arc<Connections>,
 }
 
-/// What to do when an action is added for a pattern that already has one.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum IfServed {
-    Replace,
-    Refuse,
-}
-
 struct Inner {
     runtime: Arc<Runtime>,
     /// One for each address that accepts calls.
@@ -77,12 +71,13 @@ impl Service {
     /// Returns [`Error::Config`] if a setting is invalid, [`Error::Bind`] if an address can't be
     /// bound, and [`Error::Thread`] if a thread can't be started. If the node has stopped, returns
     /// [`Error::Stopped`] or [`Error::ThreadPanicked`].
+    #[doc(hidden)]
     pub fn start(config: ServiceConfig, node: &Node) -> Result<Service, Error> {
         config.check()?;
         node.ensure_running()?;
         if grapevine::support::is_simulated(node) {
             let problem = "calls are not simulated; test services with real nodes on loopback";
-            return Err(Error::Config { setting: "node", problem: problem.to_owned() });
+            return Err(Error::config("node", problem.to_owned()));
         }
         let bound = Service::bind(&config)?;
         Service::start_bound(config, bound, node)
@@ -96,7 +91,7 @@ impl Service {
         for (addr, kind) in addrs {
             let Some(addr) = addr else { continue };
             let server = Server::bind(addr, kind, &bound.connections);
-            bound.servers.push(server.map_err(|cause| Error::Bind { addr, cause })?);
+            bound.servers.push(server.map_err(|cause| Error::bind(addr, cause))?);
         }
         Ok(bound)
     }
@@ -148,7 +143,7 @@ impl Service {
     }
 
     /// Returns the address that this service listens on for unencrypted calls, if any. See
-    /// [`ServiceConfig::listen_plain`].
+    /// [`ServiceBuilder::listen_plain`](crate::ServiceBuilder::listen_plain).
     pub fn local_plain_addr(&self) -> Option<SocketAddr> {
         bound_addr(&self.inner.servers, ServerKind::Plain)
     }
@@ -194,7 +189,7 @@ impl Service {
             pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
         let runtime = self.runtime();
         let action = Action::with_handler(handler, &runtime.pools, &runtime.config);
-        self.add_action(pattern, action, IfServed::Replace)
+        self.add_action(pattern, action, runtime.publishing.lock())
     }
 
     pub(super) fn runtime(&self) -> &Arc<Runtime> {
@@ -205,15 +200,11 @@ impl Service {
         &self,
         pattern: Pattern,
         action: Arc<Action>,
-        if_served: IfServed,
+        publishing: MutexGuard<'_, ()>,
     ) -> Result<(), Error> {
         let runtime = &self.inner.runtime;
-        let publishing = runtime.publishing.lock();
         if runtime.is_closed() {
             return Err(Error::Stopped);
-        }
-        if if_served == IfServed::Refuse && runtime.actions.contains(&pattern) {
-            return Err(Error::AlreadyServed(pattern.to_string()));
         }
         let replaced = runtime.actions.add(pattern.clone(), action);
         let published = if runtime.actions.len() <= PATTERNS {

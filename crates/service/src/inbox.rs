@@ -18,7 +18,7 @@ use crate::cluster;
 use crate::config::config;
 use crate::context::Context;
 use crate::error::Failure;
-use crate::handle::{IfServed, Service, remove_action};
+use crate::handle::{Service, remove_action};
 use crate::lock::Mutex;
 use crate::pattern::{IntoPattern, Pattern};
 use crate::runtime::Runtime;
@@ -62,7 +62,7 @@ impl Service {
     /// of unread messages. Calls beyond that fail over, or fail with `overloaded`.
     ///
     /// Each waiting call occupies a thread, but these threads don't count toward
-    /// [`workers`](crate::ServiceConfig::workers) until there are more than 64 per worker. A call
+    /// [`workers`](crate::ServiceBuilder::workers) until there are more than 64 per worker. A call
     /// doesn't count toward `capacity` while it waits for a nested call made [with its
     /// context](crate::Call::context).
     pub fn inbox(&self, capacity: usize) -> Inbox {
@@ -103,20 +103,46 @@ impl Service {
     }
 }
 
+/// Why [`Inbox::add`] has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum InboxError {
+    /// The service already has a handler for this pattern.
+    #[error("{0} is already being served; withdraw that action first")]
+    AlreadyServed(Pattern),
+    /// An error that [`Service::add`] returns too.
+    #[error(transparent)]
+    Other(#[from] Error),
+}
+
+impl InboxError {
+    /// Returns a machine-readable error code, such as `already_served`.
+    pub fn code(&self) -> &'static str {
+        match self {
+            InboxError::AlreadyServed(_) => "already_served",
+            InboxError::Other(error) => error.code(),
+        }
+    }
+}
+
 impl Inbox {
     /// Registers an action whose calls are delivered to this inbox. A call fails with
     /// `action_timeout` if you don't answer it within `timeout`, or before its caller gives up.
     ///
     /// # Errors
-    /// Returns [`Error::AlreadyServed`] if the service has a handler for this pattern, as well as
-    /// any error from [`Service::add`].
-    pub fn add(&self, pattern: impl IntoPattern, timeout: Option<Duration>) -> Result<(), Error> {
+    /// Returns [`InboxError::AlreadyServed`] if the service has a handler for this pattern, as well
+    /// as any error from [`Service::add`].
+    pub fn add(
+        &self,
+        pattern: impl IntoPattern,
+        timeout: Option<Duration>,
+    ) -> Result<(), InboxError> {
         let pattern =
             pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
         let mut patterns = self.patterns.lock();
         let mut groups = self.service.runtime().groups.lock();
         if self.service.runtime().is_closed() {
-            return Err(Error::Stopped);
+            return Err(Error::Stopped.into());
         }
         self.queue.set_withdrawn(false);
         match groups.entry(pattern.clone()) {
@@ -131,9 +157,13 @@ impl Inbox {
             Entry::Vacant(place) => {
                 let group = Arc::new(Group::default());
                 group.add(&self.queue, timeout);
-                let Runtime { pools, config, .. } = &**self.service.runtime();
+                let Runtime { pools, config, publishing, actions, .. } = &**self.service.runtime();
                 let action = Action::with_inboxes(group.clone(), pools, config);
-                self.service.add_action(pattern.clone(), action, IfServed::Refuse)?;
+                let publishing = publishing.lock();
+                if actions.contains(&pattern) {
+                    return Err(InboxError::AlreadyServed(pattern));
+                }
+                self.service.add_action(pattern.clone(), action, publishing)?;
                 place.insert(group);
             }
         }

@@ -92,7 +92,7 @@ pub use config::ServiceConfig;
 pub use context::Context;
 pub use error::{ActError, Failure};
 pub use handle::Service;
-pub use inbox::Inbox;
+pub use inbox::{Inbox, InboxError};
 pub use message::{CallMessage, IntoMessage, Message, message, typed_message};
 pub use pattern::{IntoPattern, Pattern, PatternError};
 pub use stats::{Latency, ProviderStats, ServiceStats};

@@ -387,7 +387,8 @@ impl Joiner {
             || is_from_seed && receiver == as_seed(sender)
     }
 
-    /// The hash of a seed, with which a node that joins through this one can find the cluster again.
+    /// The hash of a seed, with which a node that joins through this one can find the cluster
+    /// again.
     pub(super) fn seed_to_lend(&self) -> u32 {
         self.contacts.first_seed().or(self.sponsors.latest_seed()).unwrap_or(Retry::NO_SEED)
     }

@@ -8,9 +8,9 @@
 //! A file is created at its final size, so an append allocates nothing and can't expose old disk
 //! blocks. An append writes a frame and syncs it, and only then notes the new end in a *commit
 //! mark*. That tells a crash from damage, like the persist records of Alagappan et al. 2018
-//! ("Protocol-Aware Recovery for Consensus-Based Storage", section 3.3.3): everything up to the mark
-//! must be intact, while anything may follow it. The reader never has to search for a frame, so it
-//! can't mistake a value for one.
+//! ("Protocol-Aware Recovery for Consensus-Based Storage", section 3.3.3): everything up to the
+//! mark must be intact, while anything may follow it. The reader never has to search for a frame,
+//! so it can't mistake a value for one.
 //!
 //! A mark needs no sync of its own, because intact frames beyond it count too. There are two marks,
 //! which take turns, so that a torn one leaves the other.

@@ -2,8 +2,8 @@
 //! I/O, one [`Save`] at a time.
 //!
 //! The shared keys are in one file, which starts with a snapshot. Most saves append their changes
-//! to it, and once it is full, a new snapshot replaces it. `files` does the reading and writing, and
-//! `log` defines the bytes.
+//! to it, and once it is full, a new snapshot replaces it. `files` does the reading and writing,
+//! and `log` defines the bytes.
 
 #[cfg(test)]
 mod crashes;

@@ -1,6 +1,6 @@
 //! Datagram transports: UDP, a [`MemoryNetwork`] for tests, or your own [`Transport`].
 //!
-//! A node sends datagrams of up to [`Config::max_datagram`](crate::config::Config::max_datagram)
+//! A node sends datagrams of up to [`Builder::max_datagram`](crate::Builder::max_datagram)
 //! bytes. A transport doesn't have to be reliable, because the protocol tolerates loss, duplication
 //! and reordering.
 
@@ -20,6 +20,8 @@ pub use udp::UdpTransport;
 /// [`Builder::transport`](crate::node::builder::Builder::transport).
 ///
 /// The node calls these methods concurrently from several threads.
+///
+/// This trait is provisional: it may change in a minor release.
 pub trait Transport: Send + Sync + 'static {
     /// Returns the address that the transport is bound to.
     fn local_addr(&self) -> SocketAddr;

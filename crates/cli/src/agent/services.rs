@@ -21,7 +21,7 @@ pub struct HttpSettings {
 /// Reports an address that is in use, before other members learn of this node.
 pub fn check_addresses(config: &ServiceConfig) -> Result<(), Failure> {
     for addr in [config.listen, config.listen_plain].into_iter().flatten() {
-        TcpListener::bind(addr).map_err(|cause| Error::Bind { addr, cause })?;
+        TcpListener::bind(addr).map_err(|cause| Error::bind(addr, cause))?;
     }
     Ok(())
 }
@@ -36,7 +36,7 @@ pub fn start(config: ServiceConfig, commands: &Commands, node: &Node) -> Result<
             Error::Config { problem, .. } => problem,
             error => ReplyError::of_serving(error).message,
         };
-        Error::Config { setting: "serve", problem }
+        Error::config("serve", problem)
     })?;
     Ok(service)
 }

@@ -46,8 +46,8 @@ impl HttpServer {
         token_file: Option<PathBuf>,
         service: &Service,
     ) -> Result<Self, Error> {
-        let listener = TcpListener::bind(addr).map_err(|cause| Error::Bind { addr, cause })?;
-        let bound = listener.local_addr().map_err(|cause| Error::Bind { addr, cause })?;
+        let listener = TcpListener::bind(addr).map_err(|cause| Error::bind(addr, cause))?;
+        let bound = listener.local_addr().map_err(|cause| Error::bind(addr, cause))?;
         let pages = Arc::new(Pages::new(service).map_err(Error::Thread)?);
         let listener = Arc::new(listener);
         let accepting = listener.clone();

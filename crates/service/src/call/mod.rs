@@ -141,7 +141,7 @@ impl<'a> Call<'a> {
 
     /// Sets how long the call may take. If the pattern also contains a `timeout$` (in
     /// milliseconds), the shorter timeout applies. Defaults to
-    /// [`ServiceConfig::timeout`](crate::ServiceConfig::timeout).
+    /// [`ServiceBuilder::timeout`](crate::ServiceBuilder::timeout).
     ///
     /// Inside a handler, the call gets no more time than the handler's own caller has left, unless
     /// it is [detached](Call::detached).

@@ -325,7 +325,7 @@ impl Plan {
             }
             None => return Ok(()),
         };
-        Err(Error::Config { setting: "plan", problem })
+        Err(Error::config("plan", problem))
     }
 }
 

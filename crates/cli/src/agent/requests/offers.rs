@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use grapevine::Value;
 use grapevine_embed::whole_milliseconds;
-use grapevine_service::{Failure, Inbox, Pattern};
+use grapevine_service::{Failure, Inbox, InboxError, Pattern};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -112,7 +112,10 @@ impl Offers {
                 self.inbox.insert(inbox)
             }
         };
-        inbox.add(pattern, timeout).map_err(ReplyError::of_serving)?;
+        inbox.add(pattern, timeout).map_err(|error| match error {
+            InboxError::Other(error) => ReplyError::of_serving(error),
+            error => ReplyError::new(error.code(), error.to_string()),
+        })?;
         Ok(Reply::Done {})
     }
 

@@ -82,7 +82,7 @@ impl Realistic {
     pub fn run(&self) -> Result<Outcome, Error> {
         if !(4..=1_000).contains(&self.members) {
             let problem = format!("{} members; use 4 to 1000", self.members);
-            return Err(Error::Config { setting: "plan", problem });
+            return Err(Error::config("plan", problem));
         }
         let mut cluster = Cluster::new(self);
         let played = cluster.set_up().and_then(|()| {

@@ -778,7 +778,7 @@ impl Reader {
                 Delivery::Message(it) => {
                     self.received.push((it.peer, it.value.as_str().unwrap().parse().unwrap()));
                 }
-                Delivery::Missed { count } => self.missed += count.max(1),
+                Delivery::Missed { count, .. } => self.missed += count.unwrap_or(1),
             }
         }
     }
