@@ -157,10 +157,6 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
-#[cfg(test)]
-#[macro_use]
-extern crate grapevine_watchdog;
-
 // The lowest layer comes first. Each module uses only those before it; a test checks that.
 // Vocabulary.
 mod sync;

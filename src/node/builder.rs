@@ -404,7 +404,6 @@ impl Builder {
     /// let seed = Node::builder().start()?;
     /// let builder = Node::builder().seed(seed.addr());
     /// let (node, events) = builder.start_with(|node| Ok(node.subscribe(EventFilter::all())))?;
-    /// # let _watchdog = grapevine_watchdog::start();
     /// let first = events.recv();
     /// assert!(matches!(first, Some(Event::NewPeer { peer, .. }) if peer == seed.addr()));
     /// # drop(node);

@@ -24,7 +24,6 @@ impl Node {
     /// let node = Node::builder().start()?;
     /// let events = node.subscribe(EventFilter::all());
     /// node.set("a", &1)?;
-    /// # let _watchdog = grapevine_watchdog::start();
     /// assert_eq!(events.recv(), Some(Event::Ready));
     /// assert!(matches!(events.recv(), Some(Event::Update { key, .. }) if key == "a"));
     /// # Ok::<(), grapevine::Error>(())

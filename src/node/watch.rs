@@ -88,7 +88,6 @@ impl Node {
     /// let watch = node.watch("service/");
     /// let mut addresses = BTreeMap::new();
     /// # node.stop();
-    /// # let _watchdog = grapevine_watchdog::start();
     /// for change in watch {
     ///     match change {
     ///         Change::Added(entry) | Change::Updated(entry) => match entry.decode::<String>() {
@@ -206,7 +205,6 @@ impl<T> Watch<T> {
     /// let services = node.watch("service/");
     /// let deploys = Topic::new(&node, "deploys")?.subscribe();
     /// # node.stop();
-    /// # let _watchdog = grapevine_watchdog::start();
     /// loop {
     ///     select! {
     ///         recv(services.readable()) -> _ => match services.try_recv() {

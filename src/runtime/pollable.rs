@@ -26,7 +26,6 @@ use crate::sync::{AtomicBool, Ordering};
 /// let node = Node::builder().start()?;
 /// let events = node.subscribe(EventFilter::all()).pollable()?;
 /// node.set("zone", "eu-1")?;
-/// # let _watchdog = grapevine_watchdog::start();
 /// poll(&mut [PollFd::new(&events, PollFlags::IN)], None)?;
 /// while let Ok(event) = events.try_recv() {
 ///     println!("{event:?}");

@@ -16,7 +16,6 @@
 //! let server = sim.start(Node::builder().initial("service/web", "10.0.0.7:80"))?;
 //! let client = sim.start(Node::builder().seed(server.addr()))?;
 //! let watch = client.watch("service/");
-//! # let _watchdog = grapevine_watchdog::start();
 //! assert!(matches!(watch.recv(), Some(Change::Added(_))));
 //!
 //! sim.isolate(server.addr());

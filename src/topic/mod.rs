@@ -45,7 +45,6 @@ const MIN_PAUSE: Duration = Duration::from_millis(5);
 /// let admin = Node::builder().seed(web.addr()).start()?;
 /// Topic::new(&admin, "cache/flush")?.publish("/index.html")?;
 ///
-/// # let _watchdog = grapevine_watchdog::start();
 /// match messages.recv() {
 ///     Some(Delivery::Message(message)) => println!("flushing {}", message.value),
 ///     Some(Delivery::Missed { .. }) => println!("flushing everything"),

@@ -10,10 +10,6 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
-#[cfg(test)]
-#[macro_use]
-extern crate grapevine_watchdog;
-
 mod filter;
 pub mod host;
 mod joining;

@@ -395,19 +395,4 @@ mod tests {
             assert_eq!(changed, [setting.name]);
         }
     }
-
-    #[test]
-    fn documentation_lists_every_setting() {
-        let row = |setting: &Setting| {
-            let Setting { name, form, help, is_list, .. } = setting;
-            let (more, default) =
-                (if *is_list { "…" } else { "" }, setting.value(&Settings::default()));
-            format!("| `{name}` | {form}{more} | {} | {help} |\n", default.unwrap_or_default())
-        };
-        let table: String = Setting::ALL.iter().map(row).collect();
-        assert!(
-            include_str!("../../../docs/reference/SETTINGS.md").contains(&table),
-            "it should have:\n{table}"
-        );
-    }
 }

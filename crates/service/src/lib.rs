@@ -47,10 +47,6 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::expect_used, clippy::panic))]
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
-#[cfg(test)]
-#[macro_use]
-extern crate grapevine_watchdog;
-
 // The lowest layer comes first. Each module uses only those before it.
 mod sync;
 mod lock;
@@ -96,13 +92,3 @@ pub use inbox::{Inbox, InboxError};
 pub use message::{CallMessage, IntoMessage, Message, message, typed_message};
 pub use pattern::{IntoPattern, Pattern, PatternError};
 pub use stats::{Latency, ProviderStats, ServiceStats};
-
-/// Compiles the examples in the services guide.
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/guide/SERVICES.md")]
-struct Guide;
-
-/// Compiles the programs in the README.
-#[cfg(doctest)]
-#[doc = include_str!("../../../README.md")]
-struct Readme;

@@ -1,8 +1,8 @@
 //! Gives every test a deadline, which `cargo test` can't do by itself.
 //!
 //! `#[macro_use] extern crate grapevine_watchdog;` at the top of a test binary replaces `#[test]`
-//! with a version that calls [`start`]. A documentation example that waits without a timeout calls
-//! it in a hidden line.
+//! with a version that calls [`start`]. The unit tests of published crates do without it, because
+//! they must also run from their packages.
 
 use std::io::{self, Write};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};

@@ -1,4 +1,4 @@
-//! No test can hang forever.
+//! No integration test can hang forever.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -31,9 +31,9 @@ fn every_test_binary_has_the_watchdog() {
     }
 }
 
-/// The first file of each of a package's test binaries.
+/// The first file of each of a package's integration tests.
 fn test_roots(package: &Path) -> Vec<PathBuf> {
-    let mut roots = vec![package.join("src/lib.rs")];
+    let mut roots = Vec::new();
     for entry in fs::read_dir(package.join("tests")).unwrap() {
         let path = entry.unwrap().path();
         roots.extend([path.join("main.rs"), path]);

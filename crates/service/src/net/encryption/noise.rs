@@ -135,8 +135,13 @@ pub(crate) mod tests {
         let mut back = [0; 19];
         assert_eq!(session.seal(0, b"hello\n", &mut there), Some(22));
         assert_eq!(responder.seal(0, b"hi\n", &mut back), Some(19));
-        let document = include_str!("../../../../../docs/internals/PROTOCOL.md")
-            .replace(char::is_whitespace, "");
+        // A published package doesn't include the specification.
+        let package = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+        if package.join("Cargo.toml.orig").exists() {
+            return;
+        }
+        let document = std::fs::read_to_string(package.join("../../docs/internals/PROTOCOL.md"));
+        let document = document.unwrap().replace(char::is_whitespace, "");
         for bytes in [&preamble[..], &psk[..], &message[..], &answer[..], &there[..], &back[..]] {
             assert!(document.contains(&hex(bytes)), "{}", hex(bytes));
         }

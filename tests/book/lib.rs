@@ -1,0 +1,31 @@
+//! Tests the pages that lie outside the packages that they describe.
+
+/// Compiles the examples in the services guide.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/guide/SERVICES.md")]
+struct Guide;
+
+/// Compiles the programs in the README.
+#[cfg(doctest)]
+#[doc = include_str!("../../README.md")]
+struct Readme;
+
+#[cfg(test)]
+mod tests {
+    use grapevine_embed::settings::{Setting, Settings};
+
+    #[test]
+    fn documentation_lists_every_setting() {
+        let row = |setting: &Setting| {
+            let Setting { name, form, help, is_list, .. } = setting;
+            let (more, default) =
+                (if *is_list { "…" } else { "" }, setting.value(&Settings::default()));
+            format!("| `{name}` | {form}{more} | {} | {help} |\n", default.unwrap_or_default())
+        };
+        let table: String = Setting::ALL.iter().map(row).collect();
+        assert!(
+            include_str!("../../docs/reference/SETTINGS.md").contains(&table),
+            "it should have:\n{table}"
+        );
+    }
+}
