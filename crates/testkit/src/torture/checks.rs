@@ -6,12 +6,13 @@
 
 use std::time::Duration;
 
-use grapevine::internals::Instant;
+use grapevine::internals::{Instant, REPLAY_AFTER};
 use grapevine::{Entry, Event, MemberFilter, MemberState, Node, PeerAddr, Value};
 
 use crate::checker::Rule;
 use crate::torture::coverage::Operation;
 use crate::torture::deployment::{Seeding, keyring, understand_each_other};
+use crate::torture::excuse::Excuse;
 use crate::torture::finale::{DETECTION_ROUND_TRIPS, islands};
 use crate::torture::plan::{Fault, FaultKind, SuspendedClock};
 use crate::torture::run::{Action, Fact, Process, Role, Run};
@@ -118,6 +119,9 @@ impl Run<'_> {
                 let Some(other) = self.process_of(*peer, *generation) else { return };
                 let is_whole = *name == self.processes[other].name && self.has_initial(id, other);
                 self.check(Rule::MembersArriveWhole, id, unless(is_whole));
+                if self.processes[id].forgotten.contains_key(&other) {
+                    self.excuse(Excuse::ForgottenMap);
+                }
                 self.check_zone(id, other);
                 self.check_hearsay(id, other, time);
                 self.check_clusters_stay_apart(id, other);
@@ -143,8 +147,13 @@ impl Run<'_> {
             }
             Event::AddressConflict { .. } => {
                 // A node can't tell a series of clocks that were set back from a conflict.
-                let is_excused = self.torture.plan.has_wrong_clocks();
-                self.check(Rule::ConflictsAreReported, id, unless(is_excused));
+                let excuse = self.torture.plan.has_wrong_clocks().then_some(Excuse::ClockBehind);
+                self.check_unless(
+                    excuse,
+                    Rule::ConflictsAreReported,
+                    id,
+                    Some(format!("{event:?}")),
+                );
             }
             _ => {}
         }
@@ -171,14 +180,13 @@ impl Run<'_> {
         // A node whose clock stood still can't know that what it was in the middle of is old.
         let slept = Fault::Suspend(self.processes[id].member, SuspendedClock::Stops);
         let has_slept = self.faults_since(time - self.intervals(5)).any(|fault| *fault == slept);
-        if has_slept || self.may_replay_heartbeats() {
-            return;
-        }
+        let replayed = self.may_replay_heartbeats().then_some(Excuse::ReplayedHeartbeat);
+        let excuse = has_slept.then_some(Excuse::ClockStopped).or(replayed);
         let age = time - ended;
         let peer = self.processes[other].peer;
         let problem = (age > self.intervals(15) + self.torture.links.loaded_round_trip())
             .then(|| format!("it reports {peer} as alive, which ended {age:.1?} ago"));
-        self.check(Rule::NoStaleHearsay, id, problem);
+        self.check_unless(excuse, Rule::NoStaleHearsay, id, problem);
     }
 
     fn check_clusters_stay_apart(&mut self, id: usize, other: usize) {
@@ -186,9 +194,8 @@ impl Run<'_> {
             return;
         }
         let problem = format!("it reports {} of another cluster", self.processes[other].peer);
-        if self.must_stay_apart(other) {
-            self.check(Rule::ClustersStayApart, id, Some(problem));
-        }
+        let excuse = (!self.must_stay_apart(other)).then_some(Excuse::MergeThroughSeed);
+        self.check_unless(excuse, Rule::ClustersStayApart, id, Some(problem));
     }
 
     /// Whether nothing excuses a merge with the cluster of a foreign process: no seed leads there.
@@ -220,7 +227,7 @@ impl Run<'_> {
                 let problem = format!("{event:?}, but it has left");
                 self.check(Rule::LeavingIsNotFailing, id, Some(problem));
             }
-            return;
+            return self.check(Rule::NoWrongFailure, id, None);
         }
         // With a clock that is behind, a node seems older than its predecessor at the address until
         // it has heard of that one and taken a higher generation.
@@ -229,14 +236,17 @@ impl Run<'_> {
                 *peer == reported.peer && *owner < other && earlier > generation));
         let links = self.torture.links.between(reporter.member, reported.member);
         let detection = self.intervals(5) + links.round_trip() * DETECTION_ROUND_TRIPS;
-        let mut recent = self.faults_since(time - detection);
-        let is_explained = reported.is_foreign()
-            || seems_replaced
-            || recent.any(|fault| fault.separates(reporter.member, reported.member));
-        drop(recent);
+        let separates = |fault: &Fault| fault.separates(reporter.member, reported.member);
+        let excuse = if self.faults_since(time - detection).any(separates) {
+            Some(Excuse::Unreachable)
+        } else if reported.is_foreign() {
+            Some(Excuse::MergeThroughSeed)
+        } else {
+            seems_replaced.then_some(Excuse::ClockBehind)
+        };
         self.last_false_failure = Some(time);
         let problem = format!("{event:?}, but it was healthy and within reach");
-        self.check(Rule::NoWrongFailure, id, (!is_explained).then_some(problem));
+        self.check_unless(excuse, Rule::NoWrongFailure, id, Some(problem));
     }
 
     // Names.
@@ -252,14 +262,20 @@ impl Run<'_> {
             let known_for = reader.node.member(original.peer).map(|info| info.since);
             let enough = (self.now() - clone.started).min(self.intervals(5));
             let has_just_met = reader.peer != original.peer && known_for < Some(enough);
-            if reader.ready.is_none() || !reader.lists_as_alive(original) || has_just_met {
+            if reader.ready.is_none() || !reader.lists_as_alive(original) {
                 continue;
             }
             let selected = reader.node.member(&original.name).map(|info| info.peer);
             let owners = reader.node.owners("any key", usize::MAX, &MemberFilter::alive());
             let has_kept_it = selected == Some(original.peer) && !owners.contains(&clone.peer);
             let problem = format!("{} selects {selected:?}; the owners are {owners:?}", clone.name);
-            self.check(Rule::FirstKeepsTheName, id, (!has_kept_it).then_some(problem));
+            let excuse = has_just_met.then_some(Excuse::DuplicateFirst);
+            self.check_unless(
+                excuse,
+                Rule::FirstKeepsTheName,
+                id,
+                (!has_kept_it).then_some(problem),
+            );
         }
     }
 
@@ -312,11 +328,10 @@ impl Run<'_> {
         self.count(Operation::Join);
         self.check(Rule::NodesStayReady, id, problem);
         self.check_who_starts_the_cluster(id);
-        if self.must_have_found_the_cluster(id) {
-            let problem = self.missing_fact(id, &self.processes[id].expected);
-            self.check(Rule::ReadyMeansWhole, id, problem);
-            self.check_shared_keys_of_newcomer(id);
-        }
+        let excuse = self.excuse_for_missing_state(id);
+        let problem = self.missing_fact(id, &self.processes[id].expected);
+        self.check_unless(excuse, Rule::ReadyMeansWhole, id, problem);
+        self.check_shared_keys_of_newcomer(id, excuse);
         self.begin_subscriptions(id);
         let has_joined_someone = self.running().into_iter().any(|other| {
             let other = &self.processes[other];
@@ -351,8 +366,8 @@ impl Run<'_> {
         self.check(Rule::OnlySeedsStartClusters, id, problem);
     }
 
-    /// Whether a process that has just become ready had every chance to get the whole state.
-    fn must_have_found_the_cluster(&self, id: usize) -> bool {
+    /// Why a process that has just become ready may have had no chance to get the whole state.
+    fn excuse_for_missing_state(&self, id: usize) -> Option<Excuse> {
         let process = &self.processes[id];
         let since = process.started - self.intervals(5);
         let is_known = |other: &usize| process.expected.iter().any(|fact| fact.owner == *other);
@@ -365,10 +380,10 @@ impl Run<'_> {
         let is_taken_in =
             self.processes.iter().any(|other| other.is_foreign() && process.lists_as_alive(other));
         if is_misled || is_taken_in {
-            return false;
+            return Some(Excuse::SecondCluster);
         }
         if survivors.iter().any(|other| process.lists_as_alive(&self.processes[*other])) {
-            return self.is_everyone_within_reach(since);
+            return (!self.is_everyone_within_reach(since)).then_some(Excuse::JoinInPartition);
         }
         let has_seed = |from: usize, to: usize| {
             let leads_there =
@@ -399,9 +414,10 @@ impl Run<'_> {
             Fault::Dns(dns) => !is_back || dns.max_addresses.is_some() || !dns.staleness.is_zero(),
             _ => fault.disturbs_the_network(),
         };
-        is_linked
+        let had_a_way = is_linked
             && !self.faults_since(since).any(is_excuse)
-            && self.is_dns_healthy(process.started)
+            && self.is_dns_healthy(process.started);
+        (!had_a_way).then_some(Excuse::SecondCluster)
     }
 
     /// Checks the state after `join_seeds` has returned.
@@ -409,9 +425,9 @@ impl Run<'_> {
         let is_blocked =
             self.faults_since(began + Duration::from_micros(1)).any(Fault::blocks_members);
         self.look_everywhere();
-        if !is_blocked && self.last_false_failure < Some(began) {
-            self.check(Rule::JoinReturnsTheState, id, self.missing_fact(id, facts));
-        }
+        let is_split = is_blocked || self.last_false_failure >= Some(began);
+        let excuse = is_split.then_some(Excuse::JoinInPartition);
+        self.check_unless(excuse, Rule::JoinReturnsTheState, id, self.missing_fact(id, facts));
     }
 
     pub(super) fn look_everywhere(&mut self) {
@@ -444,6 +460,7 @@ impl Run<'_> {
                 self.check(Rule::JoinsEnd, id, problem.map(|error| error.to_string()));
             } else if !has_way_in && process.started < since {
                 self.schedule(Duration::ZERO, Action::JoinByHand(process.member));
+                self.excuse(Excuse::NoSeedLeft);
             }
         }
     }
@@ -578,7 +595,11 @@ impl Run<'_> {
     /// A heartbeat that was held back looks like a new one, and can bring a peer back to life; see
     /// "Known gaps" in SECURITY.md.
     fn may_replay_heartbeats(&self) -> bool {
-        self.torture.plan.has(FaultKind::Recorder) || self.torture.plan.has(FaultKind::Replay)
+        let since = self.now() - REPLAY_AFTER.end - self.intervals(15);
+        self.begun.iter().any(|(index, until)| {
+            let kind = self.torture.plan.faults[*index].kind;
+            *until >= since && matches!(kind, FaultKind::Recorder | FaultKind::Replay)
+        })
     }
 
     fn is_dns_healthy(&self, since: Instant) -> bool {

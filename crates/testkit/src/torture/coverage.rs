@@ -9,6 +9,7 @@ use strum::{IntoStaticStr, VariantArray};
 
 use crate::checker::Rule;
 use crate::torture::deployment::{Batching, Seeding};
+use crate::torture::excuse::Excuse;
 use crate::torture::links::Trait;
 use crate::torture::overload::Overload;
 use crate::torture::plan::FaultKind;
@@ -72,6 +73,7 @@ pub(super) enum Item {
     Incident(Incident),
     Load(Load),
     Check(Rule),
+    Excuse(Excuse),
 }
 
 /// How often each operation, kind of fault and check occurred in one or more runs.
@@ -161,7 +163,11 @@ impl Coverage {
 /// Prints one line for each count.
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (item, count) in &self.0 {
+        let mut counts = self.0.clone();
+        for excuse in Excuse::VARIANTS {
+            counts.entry(Item::Excuse(*excuse)).or_default();
+        }
+        for (item, count) in counts {
             writeln!(f, "  {:36} {count}", item.to_string())?;
         }
         Ok(())
@@ -182,6 +188,7 @@ impl fmt::Display for Item {
             Item::Incident(incident) => write!(f, "incident {incident:?}"),
             Item::Load(load) => write!(f, "load {load:?}"),
             Item::Check(rule) => write!(f, "check {rule:?}"),
+            Item::Excuse(excuse) => write!(f, "excuse {excuse:?}"),
         }
     }
 }

@@ -7,6 +7,7 @@ use grapevine::internals::{REPLAY_AFTER, Violation, with_core};
 use grapevine::{MemberFilter, MemberState};
 
 use crate::checker::{Checks, Rule};
+use crate::torture::excuse::Excuse;
 use crate::torture::plan::{Exit, Fault, FaultKind};
 use crate::torture::run::{Action, Process, Run};
 use crate::torture::topics::RETENTION;
@@ -117,6 +118,7 @@ impl Run<'_> {
             && let Some(id) = self.members[0].process.take()
         {
             self.stop(id, Exit::Crash);
+            self.excuse(Excuse::NoSeedLeft);
             self.start_member_with(0, Vec::new());
         }
         let leads_to = |from: usize, to: usize| {
@@ -130,6 +132,7 @@ impl Run<'_> {
         }
         islands.sort_by_key(|island| self.processes[island[0]].ready.is_none());
         for island in islands.iter().skip(1) {
+            self.excuse(Excuse::NoSeedLeft);
             self.join(island[0], islands[0][0]);
         }
     }
@@ -149,8 +152,6 @@ impl Run<'_> {
         }
     }
 
-    /// Lets the cluster idle until the detectors have forgotten the faults, and measures the
-    /// traffic after that.
     /// How many peers all running nodes together list as failed.
     fn count_failed(&self) -> usize {
         let count = |id: usize| {
@@ -161,6 +162,8 @@ impl Run<'_> {
         self.running().into_iter().map(count).sum()
     }
 
+    /// Lets the cluster idle until the detectors have forgotten the faults, and measures the
+    /// traffic after that.
     fn check_idle_cluster(&mut self) -> Result<(), Violation> {
         let interval = self.torture.deployment.config.interval;
         if self.torture.plan.has(FaultKind::Replay) {

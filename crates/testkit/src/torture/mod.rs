@@ -8,6 +8,7 @@ mod checks;
 mod coverage;
 mod deployment;
 mod disks;
+mod excuse;
 mod finale;
 mod links;
 mod operator;
@@ -34,6 +35,7 @@ use grapevine::internals::{Draws, Engine, Purpose, Statistics, Violation};
 
 pub use coverage::Coverage;
 pub use deployment::{Batching, Deployment, Seeding};
+pub use excuse::Excuse;
 pub use links::Links;
 use plan::pick;
 pub use plan::{Comeback, Exit, Fault, FaultKind, Plan, Planned, SuspendedClock, WriteLoop};

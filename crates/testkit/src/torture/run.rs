@@ -12,6 +12,7 @@ use grapevine::{Entry, MemberState, Name, Node, PeerAddr, Subscription};
 use crate::checker::{Checks, Rule};
 use crate::torture::coverage::{Coverage, Item, Operation};
 use crate::torture::deployment::{STEPS_TO_ENCRYPTION, address};
+use crate::torture::excuse::Excuse;
 use crate::torture::own_events::OwnEvents;
 use crate::torture::plan::Fault;
 use crate::torture::shared_keys::{Holdings, SharedUser, Write};
@@ -483,6 +484,24 @@ impl<'a> Run<'a> {
         self.engine().note("operator", text);
     }
 
+    pub(super) fn excuse(&mut self, excuse: Excuse) {
+        self.coverage.count(Item::Excuse(excuse));
+    }
+
+    /// Like [`Run::check`], but only counts a problem if there is an excuse for it.
+    pub(super) fn check_unless(
+        &mut self,
+        excuse: Option<Excuse>,
+        rule: Rule,
+        id: usize,
+        problem: Option<String>,
+    ) {
+        match excuse {
+            Some(excuse) if problem.is_some() => self.excuse(excuse),
+            _ => self.check(rule, id, problem),
+        }
+    }
+
     /// Counts a check at a process, and keeps the first problem of each rule.
     pub(super) fn check(&mut self, rule: Rule, id: usize, problem: Option<String>) {
         let holds_among_liars = matches!(
@@ -497,6 +516,9 @@ impl<'a> Run<'a> {
                 | Rule::SavedKeysComeBack
         );
         if self.is_damaged && !holds_among_liars {
+            if problem.is_some() {
+                self.excuse(Excuse::Liar);
+            }
             return;
         }
         self.coverage.count(Item::Check(rule));

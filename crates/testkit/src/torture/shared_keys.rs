@@ -17,6 +17,7 @@ use crate::checker::{Checks, Rule};
 use crate::liar::FORGED_PREFIX;
 use crate::secs;
 use crate::torture::coverage::Operation;
+use crate::torture::excuse::Excuse;
 use crate::torture::run::{Process, Run};
 use crate::torture::sharing::{number_of, numbered};
 
@@ -214,6 +215,13 @@ impl Run<'_> {
                 Some(value) => self.explain_value(&key, &value, seen).map(Some),
                 None => self.explain_absence(seen),
             };
+            if let (Some(before), Ok(Some(now))) = (seen, &result)
+                && before.write == now.write
+                && before.is_gone
+                && !now.is_gone
+            {
+                self.excuse(Excuse::TtlAfterClockStep);
+            }
             let (broken, problem) = result.clone().err().unzip();
             for rule in [Rule::SharedKeysNeverGoBack, Rule::DeletedKeysStayGone] {
                 self.check(rule, id, problem.clone().filter(|_| broken == Some(rule)));
@@ -282,16 +290,19 @@ impl Run<'_> {
         let listed = user.handle.list("");
         let difference = self.watch_problem(id, &user.table, &listed);
         let writes = listed.iter().filter_map(|entry| self.writes.get(number_of(&entry.value)?));
-        let overdue = writes.into_iter().find(|write| match write.content {
-            Content::Value { ttl: Some(ttl), .. } => {
-                self.now() > write.at + ttl + self.engine().ttl_tolerance(ttl) + self.clock_steps
-            }
-            _ => false,
-        });
-        let overdue = overdue.map(|write| format!("{write} hasn't expired"));
+        let overdue_by = |slack| {
+            writes.clone().find(|write| match write.content {
+                Content::Value { ttl: Some(ttl), .. } => {
+                    self.now() > write.at + ttl + self.engine().ttl_tolerance(ttl) + slack
+                }
+                _ => false,
+            })
+        };
+        let excuse = overdue_by(self.clock_steps).is_none().then_some(Excuse::TtlAfterClockStep);
+        let overdue = overdue_by(Duration::ZERO).map(|write| format!("{write} hasn't expired"));
         self.count(Operation::ListShared);
         self.check(Rule::SharedWatchMatchesList, id, difference);
-        self.check(Rule::DeletedKeysStayGone, id, overdue);
+        self.check_unless(excuse, Rule::DeletedKeysStayGone, id, overdue);
     }
 
     pub(super) fn check_slow_shared_table(&mut self, id: usize) {
@@ -334,11 +345,11 @@ impl Run<'_> {
     }
 
     /// Checks that a process that has just joined has what every member had when it started.
-    pub(super) fn check_shared_keys_of_newcomer(&mut self, id: usize) {
+    pub(super) fn check_shared_keys_of_newcomer(&mut self, id: usize, excuse: Option<Excuse>) {
         let process = &self.processes[id];
         let problem =
             process.lack(&process.expected_writes).map(|it| format!("it is ready without {it}"));
-        self.check(Rule::NewcomersHaveSharedKeys, id, problem);
+        self.check_unless(excuse, Rule::NewcomersHaveSharedKeys, id, problem);
     }
 
     // The end of a run.

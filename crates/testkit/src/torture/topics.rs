@@ -13,6 +13,7 @@ use grapevine::{Delivery, Error, Message, Subscription, Topic};
 
 use crate::checker::{Checks, Rule};
 use crate::torture::coverage::Operation;
+use crate::torture::excuse::Excuse;
 use crate::torture::plan::{Fault, SuspendedClock};
 use crate::torture::run::{Process, Run};
 use crate::torture::sharing::{number_of, numbered};
@@ -226,10 +227,10 @@ impl Run<'_> {
     fn check_loss(&mut self, id: usize, number: usize, report_due_after: Option<Instant>) {
         let sent = &self.publications[number];
         let user = &self.processes[id].topics[sent.topic];
-        if self.may_seem_old(user, sent, |fault| matches!(fault, Fault::Drift(..))) {
-            return;
-        }
-        let silent = (user.last_missed < report_due_after).then(|| format!("it has lost {sent}"));
+        let seems_old = self.may_seem_old(user, sent, |fault| matches!(fault, Fault::Drift(..)));
+        let early = seems_old.then_some(Excuse::EarlyMessage);
+        let unheard = (user.last_missed >= report_due_after).then_some(Excuse::UnheardMessage);
+        let silent = (user.last_missed < Some(sent.at)).then(|| format!("it has lost {sent}"));
 
         // A subscriber stops waiting for a large payload when it forgets the publisher.
         let has_forgotten = self.processes[id].forgotten.get(&sent.publisher) >= Some(&sent.at);
@@ -244,8 +245,8 @@ impl Run<'_> {
             || self.was_displaced_in_trouble(number)
             || self.may_seem_old(user, sent, stops_a_clock);
         let needless = (!has_reason).then(|| format!("it was within reach, but has lost {sent}"));
-        self.check(Rule::NoMessageIsLostSilently, id, silent);
-        self.check(Rule::MessagesAreRarelyMissed, id, needless);
+        self.check_unless(unheard.or(early), Rule::NoMessageIsLostSilently, id, silent);
+        self.check_unless(early, Rule::MessagesAreRarelyMissed, id, needless);
     }
 
     /// Whether later messages took this one's slot while a fault held it up.
@@ -272,7 +273,6 @@ impl Run<'_> {
             forgotten.any(|(other, at)| *at >= since && !self.processes[*other].left_in_sync);
         let is_uneventful = self.is_network_healthy(since)
             && !has_given_up
-            && !(has_wrong_clocks && has_new_generation)
             && self.outages.are_absent(since)
             && self
                 .processes
@@ -280,7 +280,8 @@ impl Run<'_> {
                 .all(|it| it.left_in_sync && !it.has_junk() || it.ended < Some(since));
         let problem =
             is_uneventful.then(|| "it gets `Missed` although nothing went wrong".to_owned());
-        self.check(Rule::MessagesAreRarelyMissed, id, problem);
+        let excuse = (has_wrong_clocks && has_new_generation).then_some(Excuse::ClockBehind);
+        self.check_unless(excuse, Rule::MessagesAreRarelyMissed, id, problem);
     }
 
     /// Whether a subscriber can tell that a message was published before it began to listen.

@@ -1,7 +1,10 @@
-//! Every rule and test that docs/internals/CHECKS.md names exists.
+//! Every rule and test that docs/internals/CHECKS.md names exists, and the manual has every excuse.
 
 use std::fs;
 use std::path::Path;
+
+use grapevine_testkit::torture::Excuse;
+use strum::VariantArray;
 
 fn read(path: &str) -> String {
     fs::read_to_string(Path::new(crate::ROOT).join(path)).unwrap()
@@ -40,4 +43,13 @@ fn every_rule_and_test_in_the_rows_exists() {
         let usage = if is_rule { format!("Rule::{name}") } else { format!(" {name}(") };
         assert!(code.contains(&usage), "{name} doesn't exist");
     }
+}
+
+#[test]
+fn limits_list_exactly_the_excuses_of_the_random_runs() {
+    let page = read("docs/reference/GUARANTEES.md");
+    let section = page.split("\n#").find(|it| it.starts_with("## Known exceptions")).unwrap();
+    let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+    let excuses: Vec<String> = Excuse::VARIANTS.iter().map(|it| format!("{it:?}")).collect();
+    assert_eq!(rows.collect::<Vec<_>>(), excuses);
 }

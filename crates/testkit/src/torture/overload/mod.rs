@@ -16,6 +16,7 @@ use crate::checker::Rule;
 use crate::secs;
 use crate::torture::Outcome;
 use crate::torture::coverage::Item;
+use crate::torture::excuse::Excuse;
 use crate::torture::links::Links;
 use crate::torture::plan::pick;
 use crate::torture::topics::RETENTION;
@@ -152,6 +153,7 @@ impl Cluster<'_> {
         // the links carry before that runs out.
         let outlasts_lease = self.time_for(writer, self.slowest, bytes) > LEASE_TTL - RENEW_EVERY;
         if overload == Overload::ManyValues && writer == self.publisher && outlasts_lease {
+            self.coverage.count(Item::Excuse(Excuse::LeaseBehindBulkWrite));
             writer = (writer + 1) % self.links.len();
         }
         self.note(format_args!("lets member {writer} write {count} values of {size} bytes"));

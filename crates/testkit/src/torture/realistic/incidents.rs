@@ -8,6 +8,7 @@ use strum::VariantArray;
 
 use crate::checker::Rule;
 use crate::torture::coverage::Item;
+use crate::torture::excuse::Excuse;
 use crate::torture::plan::{log_uniform, pick, site_of};
 use crate::torture::realistic::aging::Past;
 use crate::torture::realistic::cluster::{Cluster, Played};
@@ -322,8 +323,11 @@ impl Cluster {
             Past::DeletedSettings => BYTES_PER_WRITTEN_BYTE_AMONG_DELETIONS,
             _ => BYTES_PER_WRITTEN_BYTE,
         };
-        let allowed =
-            BYTES_PER_SECOND * seconds + BYTES_PER_PEER * members + per_written_byte * written;
+        let upkeep = BYTES_PER_SECOND * seconds + BYTES_PER_PEER * members;
+        let allowed = upkeep + per_written_byte * written;
+        if (upkeep + BYTES_PER_WRITTEN_BYTE * written..allowed).contains(&sent) {
+            self.coverage.count(Item::Excuse(Excuse::RepairAmongDeletions));
+        }
         let text = format!(
             "{members} members have sent {sent:.0} bytes each in {seconds:.0} s, while {written} \
              were written; the limit is {allowed:.0}"

@@ -7,6 +7,8 @@ use grapevine::{Delivery, Node, Subscription, Topic};
 
 use crate::checker::Rule;
 use crate::secs;
+use crate::torture::coverage::Item;
+use crate::torture::excuse::Excuse;
 use crate::torture::plan::pick;
 use crate::torture::realistic::cluster::{Cluster, Played, TICK};
 use crate::torture::realistic::keys::OVERHEAD_BYTES;
@@ -159,6 +161,9 @@ impl Cluster {
         let end = self.now() + REPORT_WITHIN + self.links.time_for(0);
         while self.now() < end && self.loss(is_silent).or(self.loss(is_needless)).is_some() {
             self.work_for(secs(3))?;
+        }
+        if self.loss(|it, sent| it.last_missed < Some(sent.at) && !is_silent(it, sent)).is_some() {
+            self.coverage.count(Item::Excuse(Excuse::UnheardMessage));
         }
         self.check(Rule::NoMessageIsLostSilently, self.loss(is_silent));
         self.check(Rule::MessagesAreRarelyMissed, self.loss(is_needless));

@@ -1,0 +1,31 @@
+//! What the random runs accept although a user would call it a fault.
+
+use strum::VariantArray;
+
+/// A known limit. Each has a row under "Known exceptions" in docs/reference/GUARANTEES.md, which
+/// says what it means. Before you add one, try to fix the product.
+///
+/// The coverage counts how often an excuse has kept a check from failing, except where noted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
+#[allow(missing_docs)]
+pub enum Excuse {
+    SecondCluster,
+    JoinInPartition,
+    /// Counts the operator's joins and restarts.
+    NoSeedLeft,
+    MergeThroughSeed,
+    Unreachable,
+    DuplicateFirst,
+    ClockBehind,
+    ClockStopped,
+    ReplayedHeartbeat,
+    /// Counts the returns, after which the checker starts afresh.
+    ForgottenMap,
+    TtlAfterClockStep,
+    EarlyMessage,
+    UnheardMessage,
+    /// Counts the trials that chose another writer for this reason.
+    LeaseBehindBulkWrite,
+    RepairAmongDeletions,
+    Liar,
+}
