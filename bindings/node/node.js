@@ -496,6 +496,8 @@ class Node extends EventEmitter {
         this.#emit(event.event, event)
       }
     } catch (error) {
+      // The next listener subscribes again.
+      if (this.#events === events) this.#events = undefined
       // If a spawned agent has exited, `close` reports that.
       if (this.#isAttached || !TEMPORARY.includes(error.code)) this.#emit('error', error)
     }

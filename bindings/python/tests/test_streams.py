@@ -29,6 +29,9 @@ def test_initial_state_waits_for_the_join(agent, other, is_attached):
     with attach(agent.control, LONG) if is_attached else Node(seed=agent.seed) as node:
         watches = [node.watch("k"), node.shared.watch("k")]
         assert [code_of(watch.initial, 0.1) for watch in watches] == ["not_joined"] * 2
+        for number in range(1500):  # more changes than a watch buffers
+            node["k/busy"] = number
+        del node["k/busy"]
         node.join([other.addr], LONG)
         assert [watch.initial(LONG)[0].value for watch in watches] == [1, 1]
 

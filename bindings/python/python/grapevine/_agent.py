@@ -296,10 +296,14 @@ class ChangeFeed(Feed):
         self._known_bytes = 0
         # The agent's last word on the initial state: "syncing" or "synced".
         self._progress: str | None = None
+        self._awaited_until = 0.0
         super().__init__(agent, request, is_deferred)
 
     def synced(self, timeout: float | None) -> Steps[None]:
         end = math.inf if timeout is None else time.monotonic() + timeout
+        with self._changed:
+            self._awaited_until = end
+            self._changed.notify_all()
         while self._progress != "synced" and not self._refusal:
             self._check()
             if time.monotonic() >= end:
@@ -319,6 +323,8 @@ class ChangeFeed(Feed):
 
     def _has_room(self) -> bool:
         """The entries themselves always fit, so that the initial state can be complete."""
+        if self._progress == "syncing" and time.monotonic() < self._awaited_until:
+            return True  # `initial` is about to take everything
         extra_items = len(self._items) - len(self._known)
         extra_bytes = self._bytes - self._known_bytes
         return not self._progress or extra_items < WAITING and extra_bytes < WAITING_BYTES

@@ -136,6 +136,7 @@ class Changes(Stream[tuple[str, Item]]):
             raise RuntimeError("call `initial` only once, and before you read from the watch")
         synced = getattr(self._source, "synced", None)
         yield from synced(timeout) if synced else joined(self._wait_complete, timeout)
+        self._was_read = True
         latest = {}
         while form := self._source.take():
             latest[form.get("peer"), form["key"]] = self._convert(form)

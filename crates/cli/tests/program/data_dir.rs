@@ -58,6 +58,9 @@ fn agent_that_boots_offline_answers_reads_and_rejects_writes_and_backups() {
     talk.refused("not_found", json!({"do": "shared_get", "key": "k"}));
     assert_eq!(talk.done(json!({"do": "health"}))["ready"], false);
     watch.event(json!({"key": "mode", "value": "saved"}));
+    // A client's own copy may be newer than the disk.
+    talk.done(json!({"do": "shared_copy", "prefixes": ["mode"]}));
+    talk.refused("not_joined", json!({"do": "shared_list"}));
     assert!(agent.run(&["shared", "list"]).done().contains("saved"));
     assert_eq!(agent.run(&["shared", "list", "--json"]).status, Some(1));
     agent.logs("using its saved shared keys");

@@ -64,9 +64,9 @@ impl ClientCopy {
         Stream::new(move |agent, client, _| self.follow(agent, client))
     }
 
-    /// Whether the client has this key or prefix from an earlier agent.
+    /// Whether the client has this key, or any under this prefix, from an earlier agent.
     pub fn is_resumed(&self, key: &str) -> bool {
-        self.resumed.iter().any(|prefix| key.starts_with(prefix))
+        self.resumed.iter().any(|prefix| key.starts_with(prefix) || prefix.starts_with(key))
     }
 
     /// Extends the copy to a key or prefix that the client is reading.
