@@ -189,8 +189,8 @@ gv_node *gv_start(const char *const *settings);
 
 /*
  * Returns the address that the node advertises. The string is valid until gv_close. A node bound to
- * a wildcard address may change what it advertises until it has joined, so ask again after
- * gv_wait_joined.
+ * a wildcard address may change what it advertises until it has met a peer, so ask again
+ * after that.
  */
 const char *gv_addr(const gv_node *node);
 

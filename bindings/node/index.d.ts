@@ -26,7 +26,7 @@ declare namespace Gossip {
    */
   class Node extends EventEmitter {
     private constructor()
-    /** The gossip address, which peers can use as a seed. It may change until the node joins. */
+    /** The gossip address, which peers can use as a seed. It may change until it meets a peer. */
     readonly addr: string
     /** The member's name, or its address if it has none. */
     readonly name: string

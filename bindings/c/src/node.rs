@@ -27,7 +27,7 @@ const JOIN_STEP: Duration = Duration::from_secs(5);
 
 pub struct Started {
     pub(crate) service: Service,
-    /// Every address and name that was handed out. They can change until the node has joined, but
+    /// Every address and name that was handed out. They can change until the node meets a peer, but
     /// the pointers stay valid until the node is closed.
     texts: Mutex<Vec<CString>>,
 }

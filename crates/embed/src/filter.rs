@@ -36,7 +36,7 @@ pub struct Filter {
     /// The member's keys have these values. They are compared as in [`MemberFilter::with_value`],
     /// so `80` equals `80.0` but not `"80"`.
     pub with_values: BTreeMap<String, Value>,
-    /// The member's values match these strings when read as text; see [`MemberFilter::with_text`].
+    /// The member's values match these strings when read as text; see `MemberFilter::with_text`.
     pub with_text: BTreeMap<String, String>,
     /// The member is not this node.
     pub without_self: bool,

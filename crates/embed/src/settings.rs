@@ -86,7 +86,7 @@ impl Setting {
         "advertise", node.advertise: Option<SocketAddr>,
             "The address that peers use to reach this node. Set it behind NAT. When bound to all \
              interfaces, the node defaults to the local address that routes to its seeds, which \
-             can change until it has joined.";
+             can change until it has met a peer.";
         "interface", node.interface: Option<String>,
             "When bound to all interfaces, advertise the address on this interface or subnet, such \
              as eth0 or 10.0.0.0/8.";

@@ -1,7 +1,7 @@
 //! The requests of the line protocol.
 //!
 //! To add one, write its fields and its answer in the module for its subject, give it a variant in
-//! `request.rs`, and call it from `Session::dispatch`.
+//! `request.rs`, call it from `Session::dispatch`, and describe it in LINE_PROTOCOL.md.
 
 pub mod requester;
 pub mod streams;
