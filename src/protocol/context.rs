@@ -103,6 +103,8 @@ pub(crate) struct Context {
     pub(crate) clock_adjustment_ms: i64,
     /// Only `join` changes this.
     pub(crate) readiness: Readiness,
+    /// When this node last told its application that a peer had reported it as failed.
+    pub(crate) reported_failed: Option<Instant>,
     /// Whether this node hasn't joined in time, and has fallen back on its saved table.
     pub(crate) has_booted_offline: bool,
     /// Whether this node is fetching a peer's table for the first time.
@@ -159,6 +161,7 @@ impl Context {
             epoch_ms: 0,
             clock_adjustment_ms: 0,
             readiness: Readiness::Searching,
+            reported_failed: None,
             has_booted_offline: false,
             awaits_table: false,
             stats: Stats::default(),

@@ -65,6 +65,10 @@ impl Maps<'_> {
         self.0.has_joined()
     }
 
+    pub(crate) fn was_reported_failed_since(&self, since: Instant) -> bool {
+        self.0.reported_failed > Some(since)
+    }
+
     pub(crate) fn is_table_readable(&self) -> bool {
         self.0.is_table_readable()
     }

@@ -25,9 +25,7 @@ const PINGS_PER_INTERVAL: usize = 8;
 pub(super) struct Verdicts {
     /// At most one for each peer.
     untold: Vec<Verdict>,
-    /// When this node last emitted [`Event::ReportedFailed`].
-    last_event: Option<Instant>,
-    /// A peer that has listed this node as failed since then.
+    /// A peer that has listed this node as failed since the last event.
     reporter: Option<PeerAddr>,
 }
 
@@ -89,7 +87,7 @@ impl Verdicts {
             self.untold.retain(|it| it.peer != sender.peer || it.ping != Some(ping.id));
         } else if let Some(ago) = ping.failed_ago
             // One event covers all the reports before it.
-            && self.last_event.is_none_or(|last| ago < cx.now - last)
+            && cx.reported_failed.is_none_or(|last| ago < cx.now - last)
         {
             self.reporter = Some(sender.peer);
             self.emit(cx);
@@ -98,9 +96,9 @@ impl Verdicts {
 
     /// Emits the event if it is due, which is at most once per interval.
     fn emit(&mut self, cx: &mut Context) {
-        let is_due = self.last_event.is_none_or(|last| cx.now - last >= cx.config.interval);
+        let is_due = cx.reported_failed.is_none_or(|last| cx.now - last >= cx.config.interval);
         let Some(peer) = self.reporter.take_if(|_| is_due) else { return };
-        self.last_event = Some(cx.now);
+        cx.reported_failed = Some(cx.now);
         let name = cx.members.name(peer);
         cx.out.log(Level::Info, format!("{} had reported this node as failed", name.at(peer)));
         cx.out.events.push(Event::ReportedFailed { peer, name });

@@ -153,9 +153,11 @@ impl Inbox {
 
         // A clock that stands still, as in a paused virtual machine, makes new messages look old.
         // The only sign of it is that the other members have suspected this node, which it
-        // learns soon after it is back in touch.
+        // learns soon after it is back in touch. If they have forgotten it, there is nothing to
+        // refute.
         let status = maps.members().own_record().status;
-        let was_suspected = *self.first_status.get_or_insert(status) != status;
+        let was_suspected = *self.first_status.get_or_insert(status) != status
+            || maps.was_reported_failed_since(since);
         let soon = RETENTION.max(maps.config().interval * REFUTATION_INTERVALS);
         let relied = self.relied_on_clock.take_if(|_| was_suspected);
         let may_have_misjudged = relied.is_some_and(|time| maps.now() - time < soon);
