@@ -173,6 +173,7 @@ impl Default for Faults {
 
 /// Selects the datagrams that a set of faults applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Scope {
     /// All datagrams.
     Everywhere,

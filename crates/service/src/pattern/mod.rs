@@ -58,6 +58,7 @@ impl Pattern {
     ///
     /// # Errors
     /// Returns [`PatternError`] if the text is invalid or the pattern exceeds the size limits.
+    #[doc(hidden)]
     pub fn from_typed(text: &str) -> Result<Pattern, PatternError> {
         Pattern::of(&text::parse_typed(text).map_err(PatternError)?)
     }
