@@ -164,6 +164,7 @@ fn slow_subscriber_receives_the_number_of_missed_events() {
                 assert_eq!(event.as_object().unwrap().len(), 2, "{event}");
                 missed += event["count"].as_u64().unwrap();
             }
+            "ready" => {}
             name => {
                 assert_eq!(name, "update");
                 received += 1;
@@ -236,6 +237,7 @@ fn unread_output_does_not_delay_clients() {
         .lines()
         .map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
     assert_eq!(lines.next().unwrap()["event"], "started");
+    assert_eq!(lines.next().unwrap()["event"], "ready");
     let (mut received, mut missed) = (0, 0);
     for event in lines.by_ref() {
         match event["event"].as_str().unwrap() {
