@@ -3,9 +3,13 @@
 
 const { parseLine } = require('./values')
 
+// How many reads to remember while there is no agent to answer them.
+const MAX_SOUGHT = 256
+
 class Copy {
   isWanted = false
   #prefixes = []
+  #sought = new Set()
   // For each key, the agent's `line` and its `expiry`. Each reader gets a value of its own.
   #keys = new Map()
   // Where changes go. While a new agent is sending its keys, readers still see the old ones.
@@ -13,7 +17,14 @@ class Copy {
 
   /** Asks an agent for its keys. If it exits first, the next connection asks again. */
   follow(agent) {
-    agent?.request('shared_copy', { prefixes: this.#prefixes }).catch(() => {})
+    const fields = { prefixes: this.#prefixes, sought: [...this.#sought] }
+    agent?.request('shared_copy', fields).catch(() => {})
+  }
+
+  /** Notes a read, so that the copy gets its key even if this read fails. */
+  seek(key) {
+    const isValid = typeof key === 'string' && /^\P{Surrogate}{0,256}$/u.test(key)
+    if (isValid && this.#sought.size < MAX_SOUGHT) this.#sought.add(key)
   }
 
   covers(key) {

@@ -290,6 +290,7 @@ class Node extends EventEmitter {
     if (!this.#isAttached || this.#isDrained) return this.#request(name, fields, signal)
     if (this.#copy.covers(fields.key ?? fields.prefix))
       return traced(() => this.#outages.read(name, fields, this.#deadline(signal)))
+    this.#copy.seek(fields.key ?? fields.prefix)
     if (!this.#copy.isWanted) this.#copy.follow(this.#agent)
     this.#copy.isWanted = true
     return this.#query(name, fields, signal)

@@ -96,12 +96,16 @@ test('an application can start without its agent', async (t) => {
   const messages = collect(await node.topic('t').subscribe())
   await node.serve('cmd:ping', () => ['pong'])
   await node.announce('service/web', 80)
-  await startAgent(t, { control })
+  const agent = await startAgent(t, { control })
   await until('the key is announced', () => node.get('service/web').catch(() => false))
   await until('the subscription has begun', () => messages.length > 0)
   await node.topic('t').publish(1)
   await until('the message arrives', () => messages.at(-1).value === 1)
   assert.deepEqual(await node.act('cmd:ping'), ['pong'])
+  // The failed read has started the copy.
+  await node.shared.set('k', 1)
+  await agent.stop()
+  assert.equal(await node.shared.get('k'), 1)
 })
 
 for (const [status, expected] of ['left', 'failed'].entries()) {

@@ -709,6 +709,7 @@ class Agent:
         link = self._link()
         if self._copy.covers(sought):
             return take(link.submit(CopiedRead(fields(do, **plain), math.inf)))
+        self._copy.seek(sought)
         with self._starting:
             # Without a thread, nothing would keep the copy current.
             if not self._copy.is_wanted and not is_before_uwsgi_fork():

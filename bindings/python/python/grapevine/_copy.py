@@ -9,6 +9,9 @@ from typing import Any, NamedTuple
 from ._link import fields
 from ._values import dumps, loads
 
+# How many reads to remember while there is no agent to answer them.
+MAX_SOUGHT = 256
+
 
 class Copied(NamedTuple):
     # As JSON, because a reader may modify the value.
@@ -17,17 +20,23 @@ class Copied(NamedTuple):
 
 
 class Copy:
-    """Only the link's thread changes it."""
+    """Only the link's thread changes the keys."""
 
     def __init__(self) -> None:
         self.is_wanted = False
         self._prefixes: tuple[str, ...] = ()
+        self._sought: set[str] = set()
         self._keys: dict[str, Copied] = {}
         # Where changes go. While a new agent is sending its keys, readers still see the old ones.
         self._incoming = self._keys
 
     def request(self) -> str:
-        return fields("shared_copy", prefixes=self._prefixes)
+        return fields("shared_copy", prefixes=self._prefixes, sought=list(self._sought.copy()))
+
+    def seek(self, key: str) -> None:
+        """Notes a read, so that the copy gets its key even if this read fails."""
+        if isinstance(key, str) and key.isprintable() and len(self._sought) < MAX_SOUGHT:
+            self._sought.add(key[:256])
 
     def covers(self, key: str) -> bool:
         return isinstance(key, str) and key.startswith(self._prefixes)

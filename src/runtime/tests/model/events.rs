@@ -68,7 +68,7 @@ fn subscriptions_come_and_go_while_events_are_published() {
         let others = [1, 2].map(|_| {
             let node = node.clone();
             spawn(move || {
-                let events = node.subscribe(EventFilter::all());
+                let events = node.subscribe(EventFilter::all().kinds([crate::EventKind::Update]));
                 let first = events.try_recv().ok();
                 assert!(node.stats().own_keys <= 2);
                 assert!(matches!(first, None | Some(Event::Update { .. })), "{first:?}");

@@ -36,6 +36,9 @@ pub struct SharedCopy {
     /// The families that the client has from an earlier agent.
     #[serde(default)]
     prefixes: Vec<String>,
+    /// What the client has tried to read while it had no agent.
+    #[serde(default)]
+    sought: Vec<String>,
 }
 
 pub struct ClientCopy {
@@ -57,6 +60,9 @@ impl ClientCopy {
             copy.add_family_of(prefix);
         }
         copy.resumed = copy.families.get_mut().keys().cloned().collect();
+        for key in &request.sought {
+            copy.add_family_of(key);
+        }
         copy
     }
 
