@@ -242,21 +242,23 @@ impl Run<'_> {
         let has_reason = is_cut_short
             || self.outages.longest(sent.at, self.now()) + catching_up > LONG_OUTAGE
             || has_forgotten
-            || self.was_displaced_in_trouble(number)
+            || self.was_displaced_on_its_way(number, catching_up)
             || self.may_seem_old(user, sent, stops_a_clock);
         let needless = (!has_reason).then(|| format!("it was within reach, but has lost {sent}"));
         self.check_unless(unheard.or(early), Rule::NoMessageIsLostSilently, id, silent);
         self.check_unless(early, Rule::MessagesAreRarelyMissed, id, needless);
     }
 
-    /// Whether later messages took this one's slot while a fault held it up.
-    fn was_displaced_in_trouble(&self, number: usize) -> bool {
+    /// Whether later messages took this one's slot while a fault held it up, or before the links
+    /// could have carried it.
+    fn was_displaced_on_its_way(&self, number: usize, transit: Duration) -> bool {
         let sent = &self.publications[number];
         let is_later = |it: &&Publication| it.was_accepted && it.publisher == sent.publisher;
         let slots = self.torture.deployment.config.limits.keys / 4;
         let successor = self.publications[number..].iter().filter(is_later).nth(slots);
         let is_healthy = self.is_network_healthy(sent.at) && self.outages.are_absent(sent.at);
-        successor.is_some_and(|it| it.at < sent.at + RETENTION) && !is_healthy
+        let under_way = if is_healthy { transit } else { RETENTION };
+        successor.is_some_and(|it| it.at < sent.at + under_way)
     }
 
     /// Checks that something has gone wrong before a subscriber gets `Missed`.
