@@ -170,8 +170,7 @@ impl Builder {
     }
 
     /// Adds members to contact in order to join the cluster, each as `HOST:PORT`, or `HOST` for
-    /// port
-    /// 9000. Without any, the node starts a new cluster.
+    /// port 9000. Without any, the node starts a new cluster.
     ///
     /// If a hostname resolves to several addresses, they are contacted in turn. Hostnames are
     /// resolved again on every join attempt. After that, they are refreshed about once a minute, or
@@ -213,8 +212,7 @@ impl Builder {
         self
     }
 
-    /// Sets the cluster's pre-shared encryption keys. By default, traffic is
-    /// unencrypted.
+    /// Sets the cluster's pre-shared encryption keys. By default, traffic is unencrypted.
     ///
     /// With a keyring, gossip and service calls are encrypted and authenticated. Datagrams that
     /// fail authentication are dropped. [`KeyFile`](crate::keyring::file::KeyFile) reads keys from

@@ -240,9 +240,9 @@ impl Watcher {
             stopped: node.subscribe(EventFilter::all().kinds([])),
             seen: Mutex::new(Seen { looked_at: None, taken: Some(loaded), problem: None }),
         });
-        let thread_shared = watcher.clone();
+        let thread_watcher = watcher.clone();
         let thread_node = node.downgrade();
-        let body = move || thread_shared.follow(&thread_node, interval);
+        let body = move || thread_watcher.follow(&thread_node, interval);
         let thread =
             thread::Builder::new().name("grapevine-keys".to_owned()).stack_size(STACK_BYTES);
         Ok((watcher, process::spawn(thread, body).map_err(Error::Thread)?))

@@ -241,8 +241,8 @@ impl<T> Watch<T> {
     /// Returns an I/O error if the descriptor can't be created, for example because the process has
     /// too many open files.
     pub fn pollable(self) -> std::io::Result<Pollable<Self>> {
-        let readiness = self.events.readiness()?;
-        Ok(Pollable::new(self, readiness))
+        let signal = self.events.poll_signal()?;
+        Ok(Pollable::new(self, signal))
     }
 
     /// Returns a change without looking for new ones, so on a new watch this ends after the

@@ -62,11 +62,11 @@ pub(crate) fn start(
     }
     let mut handles = Vec::with_capacity(threads.len());
     for (name, run) in threads {
-        let thread_shared = runtime.clone();
+        let thread_runtime = runtime.clone();
         let body = move || {
-            if catch_unwind(AssertUnwindSafe(|| run(&thread_shared))).is_err() {
+            if catch_unwind(AssertUnwindSafe(|| run(&thread_runtime))).is_err() {
                 // The logger may be what panicked, and may do so again.
-                thread_shared.stop(Some(name));
+                thread_runtime.stop(Some(name));
                 log::error!(
                     "thread {name} panicked, so the node has stopped; unless your logger or \
                      transport caused it, please report this bug"

@@ -35,14 +35,14 @@ use crate::sync::{AtomicBool, Ordering};
 #[derive(Debug)]
 pub struct Pollable<S> {
     source: S,
-    readiness: Arc<PollSignal>,
+    signal: Arc<PollSignal>,
 }
 
 impl<S> Pollable<S> {
     /// For the event sources in `grapevine-service` and `grapevine-embed`. Not public API.
     #[doc(hidden)]
-    pub fn new(source: S, readiness: Arc<PollSignal>) -> Self {
-        Pollable { source, readiness }
+    pub fn new(source: S, signal: Arc<PollSignal>) -> Self {
+        Pollable { source, signal }
     }
 }
 
@@ -57,28 +57,28 @@ impl<S> Deref for Pollable<S> {
 #[cfg(unix)]
 impl<S> std::os::fd::AsFd for Pollable<S> {
     fn as_fd(&self) -> std::os::fd::BorrowedFd<'_> {
-        self.readiness.reader.as_fd()
+        self.signal.reader.as_fd()
     }
 }
 
 #[cfg(unix)]
 impl<S> std::os::fd::AsRawFd for Pollable<S> {
     fn as_raw_fd(&self) -> std::os::fd::RawFd {
-        self.readiness.reader.as_raw_fd()
+        self.signal.reader.as_raw_fd()
     }
 }
 
 #[cfg(windows)]
 impl<S> std::os::windows::io::AsSocket for Pollable<S> {
     fn as_socket(&self) -> std::os::windows::io::BorrowedSocket<'_> {
-        self.readiness.reader.as_socket()
+        self.signal.reader.as_socket()
     }
 }
 
 #[cfg(windows)]
 impl<S> std::os::windows::io::AsRawSocket for Pollable<S> {
     fn as_raw_socket(&self) -> std::os::windows::io::RawSocket {
-        self.readiness.reader.as_raw_socket()
+        self.signal.reader.as_raw_socket()
     }
 }
 
@@ -120,9 +120,9 @@ impl PollSignal {
         let (reader, writer) = pair()?;
         reader.set_nonblocking(true)?;
         writer.set_nonblocking(true)?;
-        let readiness = PollSignal { reader, writer, is_set: AtomicBool::new(false) };
-        readiness.set();
-        Ok(readiness)
+        let signal = PollSignal { reader, writer, is_set: AtomicBool::new(false) };
+        signal.set();
+        Ok(signal)
     }
 
     /// Makes the descriptor readable.

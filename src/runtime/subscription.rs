@@ -307,12 +307,12 @@ impl<E: Published> Subscription<E> {
         self.check_thread();
         let mut found = self.next(|| self.receiver.try_recv());
         if matches!(found, Err(TryRecvError::Empty))
-            && let Some(readiness) = self.wakeup.descriptor.get()
+            && let Some(signal) = self.wakeup.descriptor.get()
         {
-            readiness.clear();
+            signal.clear();
             found = self.next(|| self.receiver.try_recv());
             if !matches!(found, Err(TryRecvError::Empty)) {
-                readiness.set();
+                signal.set();
             }
         }
         if let Some(readable) = self.readable.get() {
@@ -372,9 +372,9 @@ impl<E: Published> Subscription<E> {
 
     /// Wakes an edge-triggered loop even if the descriptor is already readable.
     pub(crate) fn wake_again(&self) {
-        if let Some(readiness) = self.wakeup.descriptor.get() {
-            readiness.clear();
-            readiness.set();
+        if let Some(signal) = self.wakeup.descriptor.get() {
+            signal.clear();
+            signal.set();
         }
     }
 
@@ -405,11 +405,11 @@ impl<E: Published> Subscription<E> {
     /// Returns an I/O error if the descriptor can't be created, for example because the process has
     /// too many open files.
     pub fn pollable(self) -> std::io::Result<Pollable<Self>> {
-        let readiness = self.readiness()?;
-        Ok(Pollable::new(self, readiness))
+        let signal = self.poll_signal()?;
+        Ok(Pollable::new(self, signal))
     }
 
-    pub(crate) fn readiness(&self) -> std::io::Result<Arc<PollSignal>> {
+    pub(crate) fn poll_signal(&self) -> std::io::Result<Arc<PollSignal>> {
         let new = Arc::new(PollSignal::new()?);
         Ok(self.wakeup.descriptor.get_or_init(|| new).clone())
     }

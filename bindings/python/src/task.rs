@@ -67,16 +67,16 @@ pub(crate) struct Completions(Owned<Pollable<Queue>>);
 
 struct Queue {
     ended: Mutex<Vec<u64>>,
-    readiness: Arc<PollSignal>,
+    signal: Arc<PollSignal>,
 }
 
 #[pymethods]
 impl Completions {
     #[new]
     fn new() -> Result<Completions> {
-        let readiness = Arc::new(PollSignal::new()?);
-        let queue = Queue { ended: Mutex::default(), readiness: readiness.clone() };
-        Ok(Completions(Owned::new(Pollable::new(queue, readiness))))
+        let signal = Arc::new(PollSignal::new()?);
+        let queue = Queue { ended: Mutex::default(), signal: signal.clone() };
+        Ok(Completions(Owned::new(Pollable::new(queue, signal))))
     }
 
     /// Reports `number` once the task has ended.
@@ -84,7 +84,7 @@ impl Completions {
         let queue = self.0.get()?;
         task.running.get()?.on_end(move || {
             queue.ended.lock().unwrap_or_else(PoisonError::into_inner).push(number);
-            queue.readiness.set();
+            queue.signal.set();
         });
         Ok(())
     }
@@ -96,7 +96,7 @@ impl Completions {
     /// Returns the numbers of the tasks that have ended since the last time, if there are any.
     fn take(&self) -> Result<Option<Vec<u64>>> {
         let queue = self.0.get()?;
-        queue.readiness.clear();
+        queue.signal.clear();
         let mut ended = queue.ended.lock().unwrap_or_else(PoisonError::into_inner);
         Ok((!ended.is_empty()).then(|| std::mem::take(&mut *ended)))
     }

@@ -248,9 +248,9 @@ impl Inbox {
     /// Fails if the process has too many open files.
     pub fn pollable(self) -> std::io::Result<Pollable<Self>> {
         let new = Arc::new(PollSignal::new()?);
-        let readiness = self.queue.readiness.get_or_init(|| new).clone();
+        let signal = self.queue.poll_signal.get_or_init(|| new).clone();
         self.queue.update_readiness();
-        Ok(Pollable::new(self, readiness))
+        Ok(Pollable::new(self, signal))
     }
 }
 

@@ -62,7 +62,7 @@ impl Core {
         self.step(now, out, |core| {
             let cx = &mut core.cx;
             cx.headway.get_or_insert_with(|| Headway::new(now, &cx.table, cx.members.own().map()));
-            core.receipts.begin_departure(core.table().changes());
+            core.receipts.begin_leaving(core.table().changes());
             if !core.is_ready_to_leave(now, Duration::ZERO) {
                 core.broadcast.hurry();
             }

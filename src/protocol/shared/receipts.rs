@@ -34,7 +34,7 @@ pub(crate) struct Receipts {
     asked: Option<PeerAddr>,
     attempts: u32,
     next_attempt: Instant,
-    departure: Option<Leaving>,
+    leaving: Option<Leaving>,
 }
 
 /// The state of a node that is about to leave. Earlier receipts don't count then, because their
@@ -44,7 +44,7 @@ struct Leaving {
     /// A peer that stays has all changes up to this one.
     handed_over: u64,
     /// The peers that have everything, but are leaving too.
-    leaving: Vec<PeerAddr>,
+    others: Vec<PeerAddr>,
 }
 
 impl Receipts {
@@ -54,8 +54,8 @@ impl Receipts {
             self.replicated = since;
         }
         self.written = Some((change, key));
-        if let Some(departure) = &mut self.departure {
-            departure.leaving.clear();
+        if let Some(leaving) = &mut self.leaving {
+            leaving.others.clear();
             self.awaited = change;
         }
     }
@@ -75,7 +75,7 @@ impl Receipts {
     /// Tells a peer that this node has its changes after `since`, up to `changes`.
     pub(crate) fn send(&mut self, cx: &mut Context, path: &Path, since: u64, changes: u64) {
         self.holder = self.holder.or(Some(*path));
-        let is_leaving = self.departure.is_some();
+        let is_leaving = self.leaving.is_some();
         cx.send(path, &Message::Receipt(Receipt { since, changes, is_leaving }));
     }
 
@@ -93,12 +93,12 @@ impl Receipts {
         }
         self.confirm(cx, sender, since, changes);
         if since == 0
-            && let Some(departure) = &mut self.departure
+            && let Some(leaving) = &mut self.leaving
         {
             if !is_leaving {
-                departure.handed_over = departure.handed_over.max(changes);
-            } else if changes >= self.awaited && !departure.leaving.contains(&sender.peer) {
-                departure.leaving.push(sender.peer);
+                leaving.handed_over = leaving.handed_over.max(changes);
+            } else if changes >= self.awaited && !leaving.others.contains(&sender.peer) {
+                leaving.others.push(sender.peer);
             }
         }
         if self.asked == Some(sender.peer) {
@@ -117,7 +117,7 @@ impl Receipts {
     }
 
     pub(crate) fn next_deadline(&self, members: &Members) -> Option<Instant> {
-        let has_work = self.has_candidates(members) || self.departure.is_some();
+        let has_work = self.has_candidates(members) || self.leaving.is_some();
         (self.is_waiting() && has_work).then_some(self.next_attempt)
     }
 
@@ -155,8 +155,8 @@ impl Receipts {
     }
 
     /// Starts handing over the table, which has had this many changes.
-    pub(crate) fn begin_departure(&mut self, changes: u64) {
-        self.departure.get_or_insert_default();
+    pub(crate) fn begin_leaving(&mut self, changes: u64) {
+        self.leaving.get_or_insert_default();
         self.awaited = changes;
         self.start_over();
     }
@@ -201,7 +201,7 @@ impl Receipts {
 
     /// Whether a receipt is still needed.
     pub(crate) fn is_waiting(&self) -> bool {
-        let confirmed = self.departure.as_ref().map_or(self.replicated, |it| it.handed_over);
+        let confirmed = self.leaving.as_ref().map_or(self.replicated, |it| it.handed_over);
         confirmed < self.awaited
     }
 
@@ -231,7 +231,7 @@ impl Receipts {
 
     /// The peers that could send the receipt.
     fn candidates(&self, members: &Members) -> impl Iterator<Item = PeerAddr> {
-        let leaving = self.departure.as_ref().map_or(&[][..], |departure| &departure.leaving);
+        let leaving = self.leaving.as_ref().map_or(&[][..], |leaving| &leaving.others);
         members.alive().iter().copied().filter(|peer| !leaving.contains(peer))
     }
 }
@@ -257,7 +257,7 @@ mod tests {
         let cx = &mut Context::with_peers(1);
         let began = cx.now;
         let mut receipts = Receipts::default();
-        receipts.begin_departure(1);
+        receipts.begin_leaving(1);
         let mut headway = Headway::new(began, &cx.table, cx.members.own().map());
         headway.step(began + Duration::from_secs(10));
         cx.headway = Some(headway);

@@ -40,7 +40,7 @@ use value::{Kind, ValueTransfer};
 
 /// The maximum number of concurrent transfers of each kind.
 const MAX_TRANSFERS: usize = 64;
-/// Once this many owners' values need further requests, more of them would only divide the same rate.
+/// Once this many owners' values need further requests, more would only divide the same rate.
 const MAX_UNFINISHED: usize = 8;
 /// The transfer of a value begins once this many more datagrams may be in flight.
 const ROOM_TO_BEGIN: usize = 2;

@@ -179,12 +179,11 @@ impl Requests {
 
     /// Waits for data that will come without a request.
     pub(super) fn wait_for_data(&mut self, cx: &Context, server: PeerAddr) {
-        let gap = Duration::ZERO;
         let idle = Pending {
             server,
             sent: cx.now,
             datagrams: 0,
-            gap,
+            gap: Duration::ZERO,
             reserved: 0,
             delivered: 0,
             alongside: 0,

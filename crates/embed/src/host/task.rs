@@ -91,12 +91,12 @@ impl<R: Send + 'static> Task<R> {
         if let Some(open) = state.descriptor.upgrade() {
             return Ok(Pollable::new((), open));
         }
-        let readiness = Arc::new(PollSignal::new()?);
+        let signal = Arc::new(PollSignal::new()?);
         if !state.has_ended {
-            readiness.clear();
+            signal.clear();
         }
-        state.descriptor = Arc::downgrade(&readiness);
-        Ok(Pollable::new((), readiness))
+        state.descriptor = Arc::downgrade(&signal);
+        Ok(Pollable::new((), signal))
     }
 
     /// Runs `listener` on the task's thread when the call finishes, or right now if it has. It

@@ -82,7 +82,7 @@ pub(crate) struct Queue {
     calls: Mutex<Calls>,
     changed: Condvar,
     has_room: Condvar,
-    pub(crate) readiness: OnceLock<Arc<PollSignal>>,
+    pub(crate) poll_signal: OnceLock<Arc<PollSignal>>,
 }
 
 #[derive(Default)]
@@ -115,7 +115,7 @@ impl Queue {
             calls: Mutex::default(),
             changed: Condvar::new(),
             has_room: Condvar::new(),
-            readiness: OnceLock::new(),
+            poll_signal: OnceLock::new(),
         })
     }
 
@@ -311,11 +311,11 @@ impl Queue {
         if calls.blocked > 0 || calls.draining > 0 {
             self.has_room.notify_all();
         }
-        let Some(readiness) = self.readiness.get() else { return };
+        let Some(signal) = self.poll_signal.get() else { return };
         if calls.unread.is_empty() && !calls.is_closed {
-            readiness.clear();
+            signal.clear();
         } else {
-            readiness.set();
+            signal.set();
         }
     }
 }
