@@ -421,12 +421,18 @@ impl Run<'_> {
     }
 
     /// Checks the state after `join_seeds` has returned.
-    pub(super) fn check_join(&mut self, id: usize, began: Instant, facts: &[Fact]) {
+    pub(super) fn check_join(
+        &mut self,
+        id: usize,
+        began: Instant,
+        facts: &[Fact],
+        excuse: Option<Excuse>,
+    ) {
         let is_blocked =
             self.faults_since(began + Duration::from_micros(1)).any(Fault::blocks_members);
         self.look_everywhere();
         let is_split = is_blocked || self.last_false_failure >= Some(began);
-        let excuse = is_split.then_some(Excuse::JoinInPartition);
+        let excuse = is_split.then_some(Excuse::JoinInPartition).or(excuse);
         self.check_unless(excuse, Rule::JoinReturnsTheState, id, self.missing_fact(id, facts));
     }
 

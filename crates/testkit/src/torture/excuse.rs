@@ -11,6 +11,7 @@ use strum::VariantArray;
 pub enum Excuse {
     SecondCluster,
     JoinInPartition,
+    RepeatedJoin,
     /// Counts the operator's joins and restarts.
     NoSeedLeft,
     MergeThroughSeed,
@@ -26,6 +27,10 @@ pub enum Excuse {
     UnheardMessage,
     /// Counts the trials that chose another writer for this reason.
     LeaseBehindBulkWrite,
+    /// Counts the restarts that waited for this reason.
+    RestartBeforeMessages,
+    MoreForwarding,
+    DroppedPing,
     RepairAmongDeletions,
     Liar,
 }

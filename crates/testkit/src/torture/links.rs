@@ -1,7 +1,7 @@
 //! Deployments whose links are always slow or long, and the time that such links need.
 //!
-//! Links are part of the deployment rather than a fault, so they excuse nothing. A check that
-//! assumes a LAN adds the time that follows from their delays and rates.
+//! Links are part of the deployment rather than a fault. A check that assumes a LAN adds the time
+//! that follows from their delays and rates.
 
 use std::time::Duration;
 

@@ -488,7 +488,7 @@ impl<'a> Run<'a> {
         self.coverage.count(Item::Excuse(excuse));
     }
 
-    /// Like [`Run::check`], but only counts a problem if there is an excuse for it.
+    /// Like [`Run::check`], but a problem that has an excuse is counted, and doesn't fail the run.
     pub(super) fn check_unless(
         &mut self,
         excuse: Option<Excuse>,

@@ -10,6 +10,7 @@ use strum::VariantArray;
 
 use crate::checker::Rule;
 use crate::torture::coverage::Operation;
+use crate::torture::excuse::Excuse;
 use crate::torture::plan::{Fault, FaultKind, SITES, pick, site_of};
 use crate::torture::run::Run;
 
@@ -106,6 +107,8 @@ impl Run<'_> {
         let overflows = || self.sim.engine().statistics().overflowed;
         let earlier_overflows = overflows();
         let result = from.node.ping(to.peer, PING_TIMEOUT + links.loaded_round_trip());
+        let crosses_a_link = !(links.of(0).is_lan() && links.of(1).is_lan());
+        let was_dropped = result.is_err() && crosses_a_link && overflows() > earlier_overflows;
         let is_right = match result {
             Ok(round_trip) => {
                 let mut shortest =
@@ -118,13 +121,13 @@ impl Run<'_> {
                 round_trip >= shortest.mul_f64(1.0 - DRIFT)
                     && round_trip.abs_diff(took) <= took.mul_f64(DRIFT)
             }
-            // A ping isn't repeated if it finds a queue full.
-            Err(_) if overflows() > earlier_overflows => true,
             Err(_) => !self.is_network_healthy(began) || generations() != before,
         };
         let problem = format!("a ping of {} took {:?}: {result:?}", to.peer, self.now() - began);
         self.count(Operation::Ping);
-        self.check(Rule::PingsMeasureTheRoundTrip, id, (!is_right).then_some(problem));
+        let excuse = was_dropped.then_some(Excuse::DroppedPing);
+        let problem = (!is_right).then_some(problem);
+        self.check_unless(excuse, Rule::PingsMeasureTheRoundTrip, id, problem);
         self.look_everywhere();
     }
 

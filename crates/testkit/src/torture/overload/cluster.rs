@@ -7,12 +7,15 @@ use std::time::Duration;
 use fastrand::Rng;
 use grapevine::internals::{Draws, Purpose, Violation};
 use grapevine::sim::Sim;
-use grapevine::{Delivery, Node, SetOptions, SharedKeys, Subscription, Topic};
+use grapevine::{
+    Delivery, Error, MemberFilter, MemberState, Node, SetOptions, SharedKeys, Subscription, Topic,
+};
 
 use crate::checker::Rule;
 use crate::torture::Outcome;
 use crate::torture::coverage::{Coverage, Item};
 use crate::torture::deployment::{STEPS_TO_ENCRYPTION, address, keyring};
+use crate::torture::excuse::Excuse;
 use crate::torture::links::Links;
 use crate::torture::sharing::{number_of, numbered};
 use crate::{ms, secs};
@@ -45,7 +48,7 @@ pub(super) struct Cluster<'a> {
     pub(super) stream: Stream,
     /// Whether members may be behind, because the last overload hasn't ended yet.
     pub(super) is_overloaded: bool,
-    /// Whether that overload is an outage, in which members fail and leases expire.
+    /// Whether that overload is an outage of the slowest member.
     pub(super) has_outage: bool,
     /// Whether more messages have been published than fit.
     pub(super) is_flooded: bool,
@@ -234,14 +237,19 @@ impl<'a> Cluster<'a> {
             payload.truncate(self.stream.size);
             match publisher.topic.publish_timeout(&payload, Duration::ZERO) {
                 Ok(_) => self.published.push(now),
-                // A publisher may be told to slow down if its messages don't fit.
-                Err(_) if self.is_flooded => {}
+                Err(Error::Overloaded { .. }) if self.may_slow_down() => {}
                 Err(rejection) => error = Some(rejection),
             }
         }
         if let Some(error) = error {
             self.check(Rule::RejectionsAreJustified, self.publisher, Some(error.to_string()));
         }
+    }
+
+    /// Whether the publisher's messages may have been too many for all of its links.
+    fn may_slow_down(&self) -> bool {
+        let mut others = self.members.keys().filter(|member| **member != self.publisher);
+        self.is_flooded && !others.any(|member| self.share_the_lan(self.publisher, *member))
     }
 
     fn read_messages(&mut self, member: usize) {
@@ -276,14 +284,19 @@ impl<'a> Cluster<'a> {
         let had_lease = std::mem::replace(&mut reader.has_seen_lease, has_lease);
         let failures = reader.node.stats().failures;
         let has_new_failure = std::mem::replace(&mut reader.failures, failures) < failures;
-        if self.has_outage {
-            return;
-        }
-        if has_new_failure {
+        let was_cut_off = self.has_outage && member == self.slowest;
+        let lacks_only_slowest = || {
+            let members = reader.node.members(&MemberFilter::all());
+            let mut failed = members.iter().filter(|it| it.state == MemberState::Failed);
+            failed.all(|it| it.peer == address(self.slowest))
+        };
+        if has_new_failure && (was_cut_off || self.has_outage && lacks_only_slowest()) {
+            self.coverage.count(Item::Excuse(Excuse::Unreachable));
+        } else if has_new_failure {
             let problem = "it reports a healthy member as failed".to_owned();
             self.check(Rule::NoWrongFailure, member, Some(problem));
         }
-        if had_lease {
+        if had_lease && !was_cut_off {
             let problem = (!has_lease).then(|| "the publisher's lease has expired".to_owned());
             self.check(Rule::LeasesOutlastOverloads, member, problem);
         }

@@ -294,14 +294,20 @@ impl Cluster<'_> {
         loop {
             let is_last_chance = self.now() - start >= allowed;
             let traffic = self.measure_traffic()?;
-            // A remote member's links may have been lazy before, and be eager now. It then passes
-            // on the steady load, which costs less than publishing it.
+            // Whoever gets a message first passes it on, and that may be another member now. It
+            // costs less than publishing, and hardly changes the total.
+            let is_total_normal =
+                traffic.iter().sum::<f64>() <= normal.iter().sum::<f64>() * NORMAL_FACTOR;
             let is_forwarding =
-                |it: usize| !self.links.of(it).is_lan() && traffic[it] < traffic[self.publisher];
-            let is_busy = |it: &usize| {
-                traffic[*it] > normal[*it] * NORMAL_FACTOR + NORMAL_MARGIN && !is_forwarding(*it)
+                |it: usize| is_total_normal && traffic[it] < traffic[self.publisher];
+            let is_busy = |it: &usize| traffic[*it] > normal[*it] * NORMAL_FACTOR + NORMAL_MARGIN;
+            let busy: Vec<usize> = (0..traffic.len()).filter(is_busy).collect();
+            let Some(&member) = busy.iter().find(|it| !is_forwarding(**it)) else {
+                if !busy.is_empty() {
+                    self.coverage.count(Item::Excuse(Excuse::MoreForwarding));
+                }
+                break;
             };
-            let Some(member) = (0..traffic.len()).find(is_busy) else { break };
             if is_last_chance {
                 let problem = format!(
                     "it still sends {:.0} bytes per second {allowed:.1?} after everyone has caught \

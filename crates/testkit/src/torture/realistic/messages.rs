@@ -86,7 +86,11 @@ impl Cluster {
     /// A restart replaces the map that holds a member's last messages, so on slow links a rollout
     /// has to give them time to spread.
     pub(super) fn let_messages_spread(&mut self) -> Played {
-        if self.links.is_empty() { Ok(()) } else { self.work_for(self.spread()) }
+        if self.links.is_empty() {
+            return Ok(());
+        }
+        self.coverage.count(Item::Excuse(Excuse::RestartBeforeMessages));
+        self.work_for(self.spread())
     }
 
     fn publish_bytes(&mut self, id: usize, bytes: usize) {
