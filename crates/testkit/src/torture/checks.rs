@@ -383,7 +383,14 @@ impl Run<'_> {
             return Some(Excuse::SecondCluster);
         }
         if survivors.iter().any(|other| process.lists_as_alive(&self.processes[*other])) {
-            return (!self.is_everyone_within_reach(since)).then_some(Excuse::JoinInPartition);
+            // A member that has never got through is forgotten without being reported as failed.
+            let is_lost = |other: &usize| {
+                let separates =
+                    |it: &Fault| it.separates(process.member, self.processes[*other].member);
+                process.forgotten.contains_key(other) && self.faults_since(since).any(separates)
+            };
+            let is_split = !self.is_everyone_within_reach(since) || survivors.iter().any(is_lost);
+            return is_split.then_some(Excuse::JoinInPartition);
         }
         let has_seed = |from: usize, to: usize| {
             let leads_there =

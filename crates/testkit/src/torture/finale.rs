@@ -177,8 +177,8 @@ impl Run<'_> {
         loop {
             let failed = self.count_failed();
             self.idle_until(self.now() + wait)?;
-            // Giving up on a failed publisher is news, so the wait starts over.
-            if self.count_failed() >= failed {
+            // Hearing of a failed publisher or giving up on one is news, so the wait starts over.
+            if self.count_failed() == failed {
                 break;
             }
         }
