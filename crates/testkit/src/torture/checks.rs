@@ -14,7 +14,7 @@ use crate::torture::coverage::Operation;
 use crate::torture::deployment::{Seeding, keyring, understand_each_other};
 use crate::torture::excuse::Excuse;
 use crate::torture::finale::{DETECTION_ROUND_TRIPS, islands};
-use crate::torture::plan::{Fault, FaultKind, SuspendedClock};
+use crate::torture::plan::{Fault, FaultKind};
 use crate::torture::run::{Action, Fact, Process, Role, Run};
 use crate::torture::workload::GROUP;
 use crate::torture::write_loop;
@@ -177,11 +177,7 @@ impl Run<'_> {
 
     fn check_hearsay(&mut self, id: usize, other: usize, time: Instant) {
         let Some(ended) = self.processes[other].ended else { return };
-        // A node whose clock stood still can't know that what it was in the middle of is old.
-        let slept = Fault::Suspend(self.processes[id].member, SuspendedClock::Stops);
-        let has_slept = self.faults_since(time - self.intervals(5)).any(|fault| *fault == slept);
-        let replayed = self.may_replay_heartbeats().then_some(Excuse::ReplayedHeartbeat);
-        let excuse = has_slept.then_some(Excuse::ClockStopped).or(replayed);
+        let excuse = self.may_replay_heartbeats().then_some(Excuse::ReplayedHeartbeat);
         let age = time - ended;
         let peer = self.processes[other].peer;
         let problem = (age > self.intervals(15) + self.torture.links.loaded_round_trip())
@@ -258,10 +254,6 @@ impl Run<'_> {
             let reader = &self.processes[id];
             let clone = &self.processes[clone];
             let original = &self.processes[original];
-            // A node that meets both at once may hear from the clone first.
-            let known_for = reader.node.member(original.peer).map(|info| info.since);
-            let enough = (self.now() - clone.started).min(self.intervals(5));
-            let has_just_met = reader.peer != original.peer && known_for < Some(enough);
             if reader.ready.is_none() || !reader.lists_as_alive(original) {
                 continue;
             }
@@ -269,13 +261,7 @@ impl Run<'_> {
             let owners = reader.node.owners("any key", usize::MAX, &MemberFilter::alive());
             let has_kept_it = selected == Some(original.peer) && !owners.contains(&clone.peer);
             let problem = format!("{} selects {selected:?}; the owners are {owners:?}", clone.name);
-            let excuse = has_just_met.then_some(Excuse::DuplicateFirst);
-            self.check_unless(
-                excuse,
-                Rule::FirstKeepsTheName,
-                id,
-                (!has_kept_it).then_some(problem),
-            );
+            self.check(Rule::FirstKeepsTheName, id, (!has_kept_it).then_some(problem));
         }
     }
 
@@ -428,18 +414,12 @@ impl Run<'_> {
     }
 
     /// Checks the state after `join_seeds` has returned.
-    pub(super) fn check_join(
-        &mut self,
-        id: usize,
-        began: Instant,
-        facts: &[Fact],
-        excuse: Option<Excuse>,
-    ) {
+    pub(super) fn check_join(&mut self, id: usize, began: Instant, facts: &[Fact]) {
         let is_blocked =
             self.faults_since(began + Duration::from_micros(1)).any(Fault::blocks_members);
         self.look_everywhere();
         let is_split = is_blocked || self.last_false_failure >= Some(began);
-        let excuse = is_split.then_some(Excuse::JoinInPartition).or(excuse);
+        let excuse = is_split.then_some(Excuse::JoinInPartition);
         self.check_unless(excuse, Rule::JoinReturnsTheState, id, self.missing_fact(id, facts));
     }
 

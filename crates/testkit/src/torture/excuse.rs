@@ -11,26 +11,20 @@ use strum::VariantArray;
 pub enum Excuse {
     SecondCluster,
     JoinInPartition,
-    RepeatedJoin,
     /// Counts the operator's joins and restarts.
     NoSeedLeft,
     MergeThroughSeed,
     Unreachable,
-    DuplicateFirst,
     ClockBehind,
-    ClockStopped,
     ReplayedHeartbeat,
     /// Counts the returns, after which the checker starts afresh.
     ForgottenMap,
     TtlAfterClockStep,
-    EarlyMessage,
     UnheardMessage,
     /// Counts the trials that chose another writer for this reason.
     LeaseBehindBulkWrite,
     /// Counts the restarts that waited for this reason.
     RestartBeforeMessages,
     MoreForwarding,
-    DroppedPing,
-    RepairAmongDeletions,
     Liar,
 }

@@ -14,7 +14,6 @@ use crate::recorder::Recorder;
 use crate::torture::coverage::{Item, Operation};
 use crate::torture::deployment::{ALL, FIRST, address, keyring, with_random_settings};
 use crate::torture::disks::data_dir;
-use crate::torture::excuse::Excuse;
 use crate::torture::own_events::OwnEvents;
 use crate::torture::plan::{
     Comeback, Exit, Fault, FaultKind, SITES, SuspendedClock, log_uniform, pick, site_of,
@@ -618,13 +617,10 @@ impl Run<'_> {
         self.count(Operation::JoinSeeds);
         let began = self.now();
         let facts = self.facts_spread_around(target, id);
-        let was_member = self.processes[target].lists_as_alive(&self.processes[id]);
-        // A heartbeat may be on its way that is older than the latest of them.
-        let excuse = (was_member && !self.torture.links.is_empty()).then_some(Excuse::RepeatedJoin);
         let seed = self.processes[target].peer;
         let timeout = JOIN_TIMEOUT + self.torture.links.time_for(0);
         if self.processes[id].node.join([seed], timeout).is_ok() {
-            self.check_join(id, began, &facts, excuse);
+            self.check_join(id, began, &facts);
         }
     }
 

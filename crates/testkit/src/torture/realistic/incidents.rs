@@ -8,9 +8,7 @@ use strum::VariantArray;
 
 use crate::checker::Rule;
 use crate::torture::coverage::Item;
-use crate::torture::excuse::Excuse;
 use crate::torture::plan::{log_uniform, pick, site_of};
-use crate::torture::realistic::aging::Past;
 use crate::torture::realistic::cluster::{Cluster, Played};
 use crate::torture::realistic::keys::OVERHEAD_BYTES;
 use crate::torture::realistic::{Episode, Load};
@@ -22,9 +20,6 @@ use crate::{ms, secs};
 const BYTES_PER_SECOND: f64 = 2_000.0;
 const BYTES_PER_PEER: f64 = 1_500.0;
 const BYTES_PER_WRITTEN_BYTE: f64 = 4.0;
-/// In a table that is full of deleted settings, finding a write means listing a whole bucket of
-/// their tombstones.
-const BYTES_PER_WRITTEN_BYTE_AMONG_DELETIONS: f64 = 10.0;
 
 /// Something that happens to a production cluster sooner or later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
@@ -319,15 +314,8 @@ impl Cluster {
         let tombstones = self.messages_expired_since(start.at) * OVERHEAD_BYTES;
         let written = (end.bytes_written - start.bytes_written + tombstones) as f64;
         let sent = (end.bytes_sent - start.bytes_sent) as f64 / members;
-        let per_written_byte = match self.past {
-            Past::DeletedSettings => BYTES_PER_WRITTEN_BYTE_AMONG_DELETIONS,
-            _ => BYTES_PER_WRITTEN_BYTE,
-        };
         let upkeep = BYTES_PER_SECOND * seconds + BYTES_PER_PEER * members;
-        let allowed = upkeep + per_written_byte * written;
-        if (upkeep + BYTES_PER_WRITTEN_BYTE * written..allowed).contains(&sent) {
-            self.coverage.count(Item::Excuse(Excuse::RepairAmongDeletions));
-        }
+        let allowed = upkeep + BYTES_PER_WRITTEN_BYTE * written;
         let text = format!(
             "{members} members have sent {sent:.0} bytes each in {seconds:.0} s, while {written} \
              were written; the limit is {allowed:.0}"
