@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 /// ```
 /// let key = grapevine::Key::from("service/web");
 /// assert!(key == "service/web" && key.starts_with("service/"));
+/// assert_eq!(String::from(key), "service/web");
 /// ```
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -53,6 +54,12 @@ impl From<&str> for Key {
 impl From<String> for Key {
     fn from(text: String) -> Key {
         Key(text.into())
+    }
+}
+
+impl From<Key> for String {
+    fn from(key: Key) -> String {
+        key.as_str().to_owned()
     }
 }
 
