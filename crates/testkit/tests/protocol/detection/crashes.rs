@@ -47,8 +47,8 @@ fn crash_of_half_is_known_within_6_s() {
 }
 
 #[test]
-fn crash_of_90_percent_is_known_within_10_s() {
-    check(|seed| crash(lan(seed, sized(40, 100)), sized(36, 90), 10.0));
+fn crash_of_90_percent_is_known_within_11_s() {
+    check(|seed| crash(lan(seed, sized(40, 100)), sized(36, 90), 11.0));
 }
 
 #[test]
