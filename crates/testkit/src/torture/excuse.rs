@@ -26,5 +26,7 @@ pub enum Excuse {
     /// Counts the restarts that waited for this reason.
     RestartBeforeMessages,
     MoreForwarding,
+    /// Rare; seed 85000034 with links has needed it.
+    DroppedPing,
     Liar,
 }

@@ -10,6 +10,7 @@ use strum::VariantArray;
 
 use crate::checker::Rule;
 use crate::torture::coverage::Operation;
+use crate::torture::excuse::Excuse;
 use crate::torture::plan::{Fault, FaultKind, SITES, pick, site_of};
 use crate::torture::run::Run;
 
@@ -103,7 +104,11 @@ impl Run<'_> {
         let generations = || [from.node.generation(), to.node.generation()];
         let before = generations();
         let links = self.torture.links.between(from.member, to.member);
+        let overflows = || self.sim.engine().statistics().overflowed;
+        let earlier_overflows = overflows();
         let result = from.node.ping(to.peer, PING_TIMEOUT + links.loaded_round_trip());
+        let crosses_a_link = !(links.of(0).is_lan() && links.of(1).is_lan());
+        let was_dropped = result.is_err() && crosses_a_link && overflows() > earlier_overflows;
         let is_right = match result {
             Ok(round_trip) => {
                 let mut shortest =
@@ -120,7 +125,9 @@ impl Run<'_> {
         };
         let problem = format!("a ping of {} took {:?}: {result:?}", to.peer, self.now() - began);
         self.count(Operation::Ping);
-        self.check(Rule::PingsMeasureTheRoundTrip, id, (!is_right).then_some(problem));
+        let excuse = was_dropped.then_some(Excuse::DroppedPing);
+        let problem = (!is_right).then_some(problem);
+        self.check_unless(excuse, Rule::PingsMeasureTheRoundTrip, id, problem);
         self.look_everywhere();
     }
 
