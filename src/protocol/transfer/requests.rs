@@ -475,6 +475,11 @@ impl Requests {
         self.answer.is_queued && self.answer.count == 0
     }
 
+    /// Whether the last request has had to wait for a busy server, even if it was answered then.
+    pub(super) fn was_queued(&self) -> bool {
+        self.answer.is_queued
+    }
+
     /// Whether nothing at all has come back since the last request.
     pub(super) fn is_unanswered(&self) -> bool {
         let Answer { count, stragglers, is_refused, .. } = self.answer;

@@ -64,7 +64,9 @@ pub(super) fn other(cx: &mut Context, transfer: &Transfer, may_move: bool) -> Op
     if cx.members.is_alive(owner) && (saves_a_copy || is_much_slower(cx, server.peer(), owner)) {
         return Some(cx.path_to(owner));
     }
-    if requests.is_queued() {
+    // A member that has used up its send budget answers too slowly to keep up with the owner.
+    let is_trickling = requests.was_queued() && !transfer.is_value() && server.peer() != owner;
+    if requests.is_queued() || is_trickling {
         return if may_move { random(cx, server.peer()) } else { None };
     }
     // Other members may be fetching the same entries over the same long way. One of them that is

@@ -586,13 +586,15 @@ fn publisher_that_is_too_fast_is_slowed_down_and_loses_nothing() {
 #[test]
 #[ignore = "slow"]
 fn busy_members_lose_no_messages_and_do_not_hold_back_a_quiet_publisher() {
-    for (size, busy) in [(4_000, 7), (4_000, 1), (800, 7)].into_iter().take(sized(1, 3)) {
+    // Small messages need several minutes to use up the members' allowance for bursts.
+    let loads = [(4_000, 7, sized(120, 900)), (800, 7, 900), (4_000, 1, 900)];
+    for (size, busy, seconds) in loads.into_iter().take(sized(2, 3)) {
         let sim = &Sim::new(1);
         let config = with!(Config { send_budget: 30_000, ..Config::default() });
         let slow = |number| Builder::from(config.clone()).bind(addr(number)).seed(addr(0));
         let nodes = start_all(sim, 9, slow);
         let topics: Vec<Topic> = nodes.iter().map(topic).collect();
-        for second in 0..sized(120, 900) {
+        for second in 0..seconds {
             for topic in &topics[..busy] {
                 while topic.publish_timeout(value_of_size(size), Duration::ZERO).is_ok() {}
             }
