@@ -664,9 +664,9 @@ impl Core {
         self.route_notices();
         self.server.flush(&mut self.cx);
         let now = self.cx.now;
-        self.joiner.advance(&mut self.cx, |began, agreed| {
-            self.transfers.is_fetching_since(agreed)
-                || self.repair.holds_up_join(now, began, agreed)
+        self.joiner.advance(&mut self.cx, |members, began, agreed| {
+            self.transfers.is_fetching_since(members, agreed)
+                || self.repair.holds_up_join(members, now, began, agreed)
         });
 
         // A join may have changed this node's generation, or the holder of a name.

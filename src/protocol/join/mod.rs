@@ -477,7 +477,7 @@ impl Joiner {
     pub(super) fn advance(
         &mut self,
         cx: &mut Context,
-        is_fetching: impl Fn(Instant, Instant) -> bool,
+        is_fetching: impl Fn(&Members, Instant, Instant) -> bool,
     ) {
         self.fall_back_if_offline(cx);
         if cx.is_provisional() {

@@ -286,7 +286,7 @@ impl Join {
     pub(super) fn advance(
         &mut self,
         cx: &mut Context,
-        is_fetching: impl Fn(Instant, Instant) -> bool,
+        is_fetching: impl Fn(&Members, Instant, Instant) -> bool,
     ) {
         if self.is_done() {
             return;
@@ -304,12 +304,16 @@ impl Join {
         }
     }
 
-    fn advance_phase(&mut self, members: &Members, is_fetching: impl Fn(Instant, Instant) -> bool) {
+    fn advance_phase(
+        &mut self,
+        members: &Members,
+        is_fetching: impl Fn(&Members, Instant, Instant) -> bool,
+    ) {
         if members.alive().is_empty() {
             self.phase = Phase::Searching;
         }
         let (Phase::Entries { agreed } | Phase::Values { agreed, .. }) = self.phase else { return };
-        if is_fetching(self.began, agreed) {
+        if is_fetching(members, self.began, agreed) {
             return;
         }
         let was_there = |peer| members.get(peer).is_some_and(|member| member.since() <= agreed);

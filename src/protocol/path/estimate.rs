@@ -51,6 +51,7 @@ pub(crate) struct Estimate {
     /// The share of the recent datagrams that were lost.
     loss: f32,
     congested_until: Instant,
+    last_long_queue: Option<Instant>,
     /// The number of timeouts since the last timely answer.
     timeouts: u32,
     /// How many timeouts come before a timely answer, on average.
@@ -86,6 +87,7 @@ impl Estimate {
             queue: None,
             loss: 0.0,
             congested_until: Instant::ZERO,
+            last_long_queue: None,
             timeouts: 0,
             usual_timeouts: 0.0,
             last_outcome: now,
@@ -107,6 +109,9 @@ impl Estimate {
         let is_empty = queue.recent.iter().all(|sample| *sample < MIN_LATENESS);
         let is_congested = queue.current() > queue.base + target_queue(queue.base);
         let delays = Delays { base: queue.base, queued: sample - queue.base, is_congested };
+        if is_congested {
+            self.last_long_queue = Some(now);
+        }
         // A short queue overflows before it gets long. Unlike random loss, that does come with some
         // delay (TCP Veno: Fu, Liew 2003).
         let may_overflow = self.is_lossy() && self.has_queue();
@@ -180,7 +185,7 @@ impl Estimate {
         self.current() > Some(self.base() + MIN_LATENESS)
     }
 
-    /// Whether the path has recently had a long queue.
+    /// Whether the path has recently had a long queue, or loss that suggests a full one.
     pub(crate) fn is_congested(&self, now: Instant) -> bool {
         now < self.congested_until
     }
@@ -198,6 +203,11 @@ impl Estimate {
     /// Whether the path has been congested within the last few minutes.
     pub(crate) fn was_congested(&self, now: Instant) -> bool {
         self.is_congested(now - KEPT_FOR)
+    }
+
+    /// Whether delay has shown that, rather than only loss.
+    pub(crate) fn had_long_queue(&self, now: Instant) -> bool {
+        self.last_long_queue.is_some_and(|last| now - last < KEPT_FOR)
     }
 
     /// How much later than usual a datagram has to be to count as lost.

@@ -15,7 +15,7 @@ use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
-use crate::protocol::path::{Path, Sender};
+use crate::protocol::path::{Estimate, Path, Sender};
 use crate::protocol::state::{Content, Entry, Members, ServedMap, ValueId, is_transient};
 use crate::protocol::transfer::{Transfers, ValueKey};
 use crate::protocol::wire::{
@@ -348,9 +348,13 @@ impl Server {
     /// Fails with the member that is getting the same data, if both copies would cross one slow
     /// link: this node's uplink, or the way to their site.
     fn reserve(&mut self, cx: &Context, request: &Request) -> Result<(), PeerAddr> {
-        // Members also fall behind on a link that is long but fast, and never has a queue.
+        // Members also fall behind on a link that is long but fast, and never has a queue. Random
+        // loss can pass for congestion there, so the requester's measurement has to confirm that.
+        let is_slow = |path: &Estimate| {
+            path.had_long_queue(cx.now) || (path.was_congested(cx.now) && request.is_slow())
+        };
         let has_slow_uplink =
-            cx.has_slow_link && cx.estimates.iter().any(|(_, path)| path.was_congested(cx.now));
+            cx.has_slow_link && cx.estimates.iter().any(|(_, path)| is_slow(path));
         // Members that ask for the same data all slow down before the uplink is saturated, and
         // each then gets too small a part of it. Other pulls are mostly for a few records.
         let is_scarce = match request.subject() {

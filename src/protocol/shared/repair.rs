@@ -15,7 +15,7 @@ use crate::protocol::context::{Context, Notice};
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::shared::merge;
 use crate::protocol::shared::pull::{MAX_PULLS, Pull, RecordId, Status};
-use crate::protocol::state::Table;
+use crate::protocol::state::{Members, Table};
 use crate::protocol::wire::{Handover, Heartbeat, Piece, SharedContent, SharedItem};
 use crate::stats::Refusal;
 use crate::value::Key;
@@ -305,10 +305,19 @@ impl Repair {
 
     /// Whether a join that `began` at one time, and has known all members since `agreed`, still has
     /// to wait for shared keys. Later writes don't count, or a busy cluster could never be joined.
-    pub(crate) fn holds_up_join(&self, now: Instant, began: Instant, agreed: Instant) -> bool {
-        let is_comparing = self.candidates().any(|candidate| candidate.added <= agreed);
-        let lacks_table = self.complete_at < Some(began) && now < self.has_source_until;
-        is_comparing || lacks_table
+    pub(crate) fn holds_up_join(
+        &self,
+        members: &Members,
+        now: Instant,
+        began: Instant,
+        agreed: Instant,
+    ) -> bool {
+        let mut awaited = self.candidates().filter(|candidate| candidate.added <= agreed);
+        if self.complete_at >= Some(began) {
+            // A pull from a member that is gone can take minutes to give up.
+            return awaited.any(|candidate| members.is_alive(candidate.path.peer()));
+        }
+        awaited.next().is_some() || now < self.has_source_until
     }
 
     /// Whether a peer has announced enough records for the next two pulls.

@@ -158,10 +158,15 @@ impl Transfers {
             && self.running.iter().any(|it| is_late(it) && it.owner() == Some(owner))
     }
 
-    /// Whether entries that were already missing at `time` are still being fetched.
-    pub(super) fn is_fetching_since(&self, time: Instant) -> bool {
-        self.running.iter().any(|transfer| !transfer.is_value() && transfer.since <= time)
-            || self.entries.values().any(|missing| missing.since <= time)
+    /// Whether a live member's entries that were already missing at `time` are still being fetched.
+    pub(super) fn is_fetching_since(&self, members: &Members, time: Instant) -> bool {
+        let is_awaited = |owner, since| since <= time && members.is_alive(owner);
+        let has_awaited = |transfer: &Transfer| match &transfer.target {
+            Target::Entries(entries) => entries.owners().any(|it| is_awaited(it, transfer.since)),
+            Target::Value(_) => false,
+        };
+        self.running.iter().any(has_awaited)
+            || self.entries.iter().any(|(owner, missing)| is_awaited(*owner, missing.since))
     }
 
     /// Whether a snapshot of this map is on its way.
@@ -459,10 +464,11 @@ impl Transfers {
 
     /// Sends the next request of a transfer that is waiting, if the path has room for it.
     fn request_if_room(&mut self, cx: &mut Context, index: usize) {
-        let transfer = &self.running[index];
-        if transfer.requests.is_pending() {
+        if self.running[index].requests.is_pending() {
             return;
         }
+        self.running[index].avoid_silent_server(cx);
+        let transfer = &self.running[index];
         let peer = transfer.server.peer();
         let room = Requests::room(cx, peer);
         // The answer to a question is usually a single datagram, which isn't worth a turn.

@@ -114,6 +114,18 @@ impl Transfer {
         self.is_value() && !self.requests.is_pending() && line(self) == line(other)
     }
 
+    /// Turns to the owner rather than wait for room at a server that has stopped answering, where
+    /// the transfers would time out one after the other.
+    pub(super) fn avoid_silent_server(&mut self, cx: &Context) {
+        let server = self.server.peer();
+        let is_stuck = cx.estimate(server).is_silent() && Requests::room(cx, server) == 0;
+        let is_answering =
+            |it: &PeerAddr| cx.members.is_alive(*it) && !cx.estimate(*it).is_silent();
+        if is_stuck && let Some(owner) = self.owner().filter(is_answering) {
+            self.server = cx.path_to(owner);
+        }
+    }
+
     /// Notes that the server has the data, so a transient value wasn't lost with its owner.
     pub(super) fn note_offer(&self, cx: &mut Context) {
         if let Some(ValueKey { owner, generation, key }) = self.name()

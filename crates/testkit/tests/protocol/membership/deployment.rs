@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use grapevine::sim::{Faults, Sim};
+use grapevine::sim::{Faults, Link, Sim};
 use grapevine::{
     Builder, Error, Event, EventFilter, EventKind, Health, MemberFilter, MemberState, Node,
     PeerAddr, Update, Value,
@@ -135,7 +135,10 @@ fn owners_are_the_same_in_all_releases() {
 #[test]
 #[ignore = "slow"]
 fn join_returns_with_all_maps_while_members_write_and_fail() {
-    each_seed(|sim| {
+    // With some of these seeds, transfers are left waiting for the crashed member, or the loss
+    // makes a link look slow.
+    for seed in sized(15..=40, 1..=100) {
+        let sim = &checked_sim(seed);
         sim.set_faults(network(0.05));
         let large = "x".repeat(20_000);
         let mut nodes = cluster(sim, "web", 12, |builder| builder.initial("large", &large));
@@ -145,14 +148,14 @@ fn join_returns_with_all_maps_while_members_write_and_fail() {
         let mut round = 0;
         while node.wait_joined(ms(20)).is_err() {
             round += 1;
-            assert!(round < 1_000 && node.health() == Health::Joining);
+            assert!(round < 400 && node.health() == Health::Joining, "seed {seed}");
             nodes[1].set(&format!("new/{round}"), &large[..3_000]).unwrap();
             nodes[2].set("large", &format!("{round}{large}")).unwrap();
             nodes.truncate(if round == 5 { 11 } else { 12 });
         }
         assert!(nodes.iter().all(|other| node.get(other.name(), "large").is_some()));
         assert_eq!(node.find("key/").len(), 500);
-    });
+    }
 }
 
 #[test]
@@ -201,6 +204,9 @@ fn join_does_not_wait_for_members_that_came_later() {
         let node = sim.start(Node::builder().seed(seed.addr())).unwrap();
         assert!(node.wait_joined(ms(400)).is_err());
         let later = sim.start(with(70).seed(node.addr())).unwrap();
+        // Its map then takes over ten seconds, and can't win a race with the seed's.
+        let uplink = Link::UNLIMITED.with_bytes_per_second(300_000);
+        sim.set_links(later.addr(), uplink, Link::UNLIMITED);
         node.wait_joined(MINUTE).unwrap();
         assert_eq!(node.member(later.addr()).unwrap().state, MemberState::Joining);
     });
