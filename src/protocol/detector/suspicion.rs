@@ -77,7 +77,9 @@ fn is_unmeasured_newcomer(cx: &Context, suspect: PeerAddr) -> bool {
 
 /// Whether a suspect could be behind a link that is congested right now.
 fn may_be_behind_queue(cx: &Context, suspect: PeerAddr) -> bool {
-    let mut paths = cx.estimates.iter().map(|(_, path)| path);
+    // Rumors to a crashed member get lost too, so silence alone is no sign of a queue.
+    let paths = cx.estimates.iter().map(|(_, path)| path);
+    let mut paths = paths.filter(|path| !path.is_silent() || path.had_long_queue(cx.now));
     !cx.estimate(suspect).is_local()
         && paths.any(|path| path.is_remote() && path.is_congested(cx.now))
 }

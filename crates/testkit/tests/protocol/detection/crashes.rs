@@ -3,8 +3,10 @@
 use std::ops::RangeInclusive;
 
 use grapevine::MemberState;
-use grapevine_testkit::sized;
+use grapevine::sim::{Faults, Sim};
+use grapevine_testkit::nodes::{cluster, is_whole};
 use grapevine_testkit::world::{Verdict, World, check, lan, lossy, on, shown};
+use grapevine_testkit::{ms, sized};
 
 #[test]
 #[ignore = "slow"]
@@ -16,6 +18,26 @@ fn crash_is_known_to_all_of_50_within_3_s() {
 fn crash_in_a_small_cluster_is_known_within_3_s() {
     for size in [2, 4, 5] {
         check(|seed| detection(lan(seed, size), 20.0, sized(4, 20), 1.0..=3.0, 3.0));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn crash_in_a_busy_distant_cluster_is_known_within_4_s() {
+    for seed in 1..=sized(3, 20) {
+        let sim = Sim::new(seed);
+        sim.set_faults(Faults::NONE.with_delay(ms(50)..ms(51)));
+        let mut nodes = cluster(&sim, 12);
+        for round in 0..140 {
+            if round == 100 {
+                nodes.pop().unwrap().stop();
+            }
+            for node in &nodes {
+                node.set("load", &format!("{round:0200}")).unwrap();
+            }
+            sim.run_for(ms(100));
+        }
+        assert!(is_whole(&nodes), "seed {seed}");
     }
 }
 
