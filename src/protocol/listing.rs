@@ -364,7 +364,8 @@ fn hand_over(cx: &mut Context, name: &Name, holder: PeerAddr, successor: PeerAdd
     withdraw(&cx.members, holder, generation, &mut cx.out.events);
     cx.members.set_duplicate(holder, true);
     cx.members.change(holder, |member| {
-        if member.listed == Listed::Restarting {
+        // The events now say that it is joining, and `show` only repeats that it is alive.
+        if member.listed != Listed::Alive {
             member.listed = Listed::Joining;
         }
     });
