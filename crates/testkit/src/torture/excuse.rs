@@ -20,6 +20,8 @@ pub enum Excuse {
     /// Counts the returns, after which the checker starts afresh.
     ForgottenMap,
     TtlAfterClockStep,
+    /// Rare; seed 86000449 has needed it.
+    EarlyMessage,
     UnheardMessage,
     /// Counts the trials that chose another writer for this reason.
     LeaseBehindBulkWrite,

@@ -185,7 +185,8 @@ impl Run<'_> {
             let sent = &self.publications[skipped];
             // A node learns that its clock has stood still only when it hears that it was suspected,
             // so that notice may follow later messages. It is checked at the end of the run.
-            let may_report_later = self.may_seem_old(&self.processes[id].topics[topic], sent);
+            let may_report_later =
+                self.may_seem_old(&self.processes[id].topics[topic], sent, stops_a_clock);
             if sent.publisher == publisher && !may_report_later {
                 self.check_loss(id, skipped, Some(sent.at));
             }
@@ -226,6 +227,8 @@ impl Run<'_> {
     fn check_loss(&mut self, id: usize, number: usize, report_due_after: Option<Instant>) {
         let sent = &self.publications[number];
         let user = &self.processes[id].topics[sent.topic];
+        let seems_old = self.may_seem_old(user, sent, |fault| matches!(fault, Fault::Drift(..)));
+        let early = seems_old.then_some(Excuse::EarlyMessage);
         let unheard = (user.last_missed >= report_due_after).then_some(Excuse::UnheardMessage);
         let silent = (user.last_missed < Some(sent.at)).then(|| format!("it has lost {sent}"));
 
@@ -240,10 +243,10 @@ impl Run<'_> {
             || self.outages.longest(sent.at, self.now()) + catching_up > LONG_OUTAGE
             || has_forgotten
             || self.was_displaced_on_its_way(number, catching_up)
-            || self.may_seem_old(user, sent);
+            || self.may_seem_old(user, sent, stops_a_clock);
         let needless = (!has_reason).then(|| format!("it was within reach, but has lost {sent}"));
-        self.check_unless(unheard, Rule::NoMessageIsLostSilently, id, silent);
-        self.check(Rule::MessagesAreRarelyMissed, id, needless);
+        self.check_unless(unheard.or(early), Rule::NoMessageIsLostSilently, id, silent);
+        self.check_unless(early, Rule::MessagesAreRarelyMissed, id, needless);
     }
 
     /// Whether later messages took this one's slot while a fault held it up, or before the links
@@ -292,9 +295,14 @@ impl Run<'_> {
     }
 
     /// Whether a faulty clock may make a message look as if it predated the subscription.
-    fn may_seem_old(&self, user: &TopicUser, sent: &Publication) -> bool {
+    fn may_seem_old(
+        &self,
+        user: &TopicUser,
+        sent: &Publication,
+        distorts_ages: fn(&Fault) -> bool,
+    ) -> bool {
         user.began.as_ref().is_some_and(|began| {
-            self.faults_since(began.start).any(stops_a_clock)
+            self.faults_since(began.start).any(distorts_ages)
                 && sent.at <= began.end + self.error_of_ages_since(began.start)
         })
     }
