@@ -282,7 +282,7 @@ impl Join {
     }
 
     /// Advances through as many phases as possible. `is_fetching` tells whether state is still
-    /// missing, given when the join began and when it knew all members.
+    /// missing, given the members, when the join began and when it knew them all.
     pub(super) fn advance(
         &mut self,
         cx: &mut Context,

@@ -205,7 +205,7 @@ impl Estimate {
         self.is_congested(now - KEPT_FOR)
     }
 
-    /// Whether delay has shown that, rather than only loss.
+    /// Whether delay, rather than only loss, has shown congestion within the last few minutes.
     pub(crate) fn had_long_queue(&self, now: Instant) -> bool {
         self.last_long_queue.is_some_and(|last| now - last < KEPT_FOR)
     }
