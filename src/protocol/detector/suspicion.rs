@@ -30,18 +30,20 @@ const MIN_ROUND: Duration = Duration::from_millis(25);
 /// How much a recent refutation extends other suspicions, and how recent it has to be. This covers
 /// a few round trips around the world.
 const EXTENSION: Duration = Duration::from_secs(1);
-/// The extension while a path is congested. A report and its refutation may each wait in a queue.
-const QUEUE_EXTENSION: Duration = MAX_BACKOFF.saturating_mul(2);
+/// The longest extension. A report and its refutation may each wait in a full queue.
+const MAX_EXTENSION: Duration = MAX_BACKOFF.saturating_mul(2);
 
 #[derive(Debug)]
 struct Suspicion {
-    /// The end of the current round.
+    began: Instant,
+    /// The end of the current round or extension.
     due: Instant,
     rounds: u32,
     /// How many times this node has asked the suspect. `None` while it leaves that to other
     /// members.
     asked: Option<u32>,
-    is_extended: bool,
+    /// When the last round ended. Extensions count from here, so they don't add up.
+    rounds_ended: Option<Instant>,
 }
 
 /// The peers under suspicion. Times are on the awake clock, which stops during pauses.
@@ -50,7 +52,7 @@ pub(crate) struct Suspicions {
     suspects: BTreeMap<PeerAddr, Suspicion>,
     deadline: Option<Instant>,
     questions: Limiter,
-    /// Suspicions that would end before this time are extended, once.
+    /// Suspicions that would end before this time are extended.
     extends_until: Instant,
 }
 
@@ -75,13 +77,18 @@ fn is_unmeasured_newcomer(cx: &Context, suspect: PeerAddr) -> bool {
     !cx.members.is_listed_alive(suspect) && cx.estimate(suspect).current().is_none()
 }
 
-/// Whether a suspect could be behind a link that is congested right now.
-fn may_be_behind_queue(cx: &Context, suspect: PeerAddr) -> bool {
-    // Rumors to a crashed member get lost too, so silence alone is no sign of a queue.
+/// The extension for a suspect that could be behind a link that is congested right now: the time
+/// that all rounds would take on that link.
+fn queue_extension(cx: &Context, suspect: PeerAddr) -> Duration {
+    if cx.estimate(suspect).is_local() {
+        return Duration::ZERO;
+    }
     let paths = cx.estimates.iter().map(|(_, path)| path);
-    let mut paths = paths.filter(|path| !path.is_silent() || path.had_long_queue(cx.now));
-    !cx.estimate(suspect).is_local()
-        && paths.any(|path| path.is_remote() && path.is_congested(cx.now))
+    let congested = paths.filter(|path| path.is_remote() && path.is_congested(cx.now));
+    // Rumors to a crashed member get lost too, so silence alone is no sign of a queue.
+    let queued = congested.filter(|path| !path.is_silent() || path.had_long_queue(cx.now));
+    let timeout = queued.map(|path| path.timeout(Duration::ZERO, 0)).max();
+    timeout.map_or(Duration::ZERO, |timeout| (timeout * ROUNDS).clamp(EXTENSION, MAX_EXTENSION))
 }
 
 impl Suspicions {
@@ -89,7 +96,8 @@ impl Suspicions {
         let asks = cx.rng.usize(..=cx.members.alive().len()) < ASKING as usize;
         let due = cx.awake + round_with(cx, peer);
         let asked = asks.then_some(0);
-        self.suspects.insert(peer, Suspicion { due, rounds: 0, asked, is_extended: false });
+        let suspicion = Suspicion { began: cx.awake, due, rounds: 0, asked, rounds_ended: None };
+        self.suspects.insert(peer, suspicion);
         self.deadline = Some(self.deadline.map_or(due, |other| other.min(due)));
     }
 
@@ -143,11 +151,12 @@ impl Suspicions {
                 continue;
             }
             let may_be_distant = awake < self.extends_until || is_unmeasured_newcomer(cx, peer);
-            let may_be_queued = may_be_behind_queue(cx, peer);
-            if (may_be_distant || may_be_queued) && !suspicion.is_extended {
-                suspicion.is_extended = true;
-                suspicion.due = awake + if may_be_queued { QUEUE_EXTENSION } else { EXTENSION };
-            } else {
+            let for_distance = if may_be_distant { EXTENSION } else { Duration::ZERO };
+            let extension = for_distance.max(queue_extension(cx, peer));
+            let extended = *suspicion.rounds_ended.get_or_insert(awake) + extension;
+            // The suspect may have turned out to be farther away than the first rounds assumed.
+            suspicion.due = extended.max(suspicion.began + round_with(cx, peer) * ROUNDS);
+            if suspicion.due <= awake {
                 failed.push(peer);
             }
         }
@@ -186,26 +195,46 @@ mod tests {
         assert_eq!(rounds, [110, 900]);
     }
 
+    /// Suspects a peer, calls `meanwhile`, and returns the milliseconds until the peer has failed.
+    fn length(cx: &mut Context, suspect: PeerAddr, meanwhile: impl FnOnce(&mut Context)) -> u128 {
+        let began = cx.awake;
+        let status = cx.members.get(suspect).unwrap().status();
+        membership::set_status(cx, suspect, status.with(MemberState::Failed));
+        let mut suspicions = Suspicions::default();
+        suspicions.begin(cx, suspect);
+        meanwhile(cx);
+        while let Some(due) = suspicions.next_deadline() {
+            cx.awake = due;
+            suspicions.handle_deadline(cx, |_| false);
+        }
+        (cx.awake - began).as_millis()
+    }
+
+    fn measure(cx: &mut Context, peer: PeerAddr, millis: u64) {
+        cx.now = cx.now + Duration::from_millis(100);
+        let now = cx.now;
+        cx.estimate_mut(peer).sample(now, Duration::from_millis(millis));
+    }
+
     #[test]
-    fn suspicion_outlasts_a_queue_on_another_path() {
-        let lengths = [50, 900].map(|round_trip| {
+    fn suspicion_grows_with_the_queue_on_another_path() {
+        let [none, short, long] = [50, 200, 1_500].map(|round_trip| {
             let cx = &mut Context::with_peers(2);
-            let Context { now, awake, .. } = *cx;
             let [other, suspect] = [0, 1].map(|index| cx.members.alive()[index]);
             for millis in [50, round_trip, round_trip, round_trip] {
-                cx.estimate_mut(other).sample(now, Duration::from_millis(millis));
+                measure(cx, other, millis);
             }
-            cx.estimate_mut(suspect).sample(now, Duration::from_millis(50));
-            let status = cx.members.get(suspect).unwrap().status();
-            membership::set_status(cx, suspect, status.with(MemberState::Failed));
-            let mut suspicions = Suspicions::default();
-            suspicions.begin(cx, suspect);
-            while let Some(due) = suspicions.next_deadline() {
-                cx.awake = due;
-                suspicions.handle_deadline(cx, |_| false);
-            }
-            cx.awake - awake
+            measure(cx, suspect, 50);
+            length(cx, suspect, |_| ())
         });
-        assert_eq!(lengths[1] - lengths[0], Duration::from_secs(4));
+        assert!((1_000..1_500).contains(&(short - none)), "{short} ms");
+        assert_eq!(long - none, 4_000);
+    }
+
+    #[test]
+    fn suspicion_allows_for_a_distance_that_is_measured_meanwhile() {
+        let cx = &mut Context::with_peers(2);
+        let suspect = cx.members.alive()[0];
+        assert_eq!(length(cx, suspect, |cx| measure(cx, suspect, 800)), 2_700);
     }
 }

@@ -194,7 +194,7 @@ fn lose_a_region(zones: fn(usize) -> Option<String>) {
             world.sim.heal();
             world.run(20.0);
         }
-        let is_fast = known.is_some_and(|time| time < 11.0);
+        let is_fast = known.is_some_and(|time| time < 10.0);
         world.verdict(is_fast, format!("all know of the loss after {}", shown(known)))
     });
 }
