@@ -388,3 +388,17 @@ fn show(cx: &mut Context, peer: PeerAddr) {
         announce(cx, peer, None);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn returning_member_that_loses_its_name_is_no_longer_listed_as_failed() {
+        let cx = &mut Context::with_peers(2);
+        let [holder, successor] = [0, 1].map(|index| cx.members.alive()[index]);
+        cx.members.change(holder, |member| member.listed = Listed::Failed);
+        hand_over(cx, &cx.members.name(holder), holder, successor);
+        assert_eq!(cx.members.get(holder).unwrap().listed, Listed::Joining);
+    }
+}
