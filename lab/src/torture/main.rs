@@ -145,7 +145,10 @@ fn report(options: &Options, totals: &Totals) -> ExitCode {
     } else {
         totals.coverage.missing(&kinds)
     };
-    let is_complete_run = options.without.is_empty() && options.faults.is_none() && !options.lies;
+    let is_complete_run = options.without.is_empty()
+        && options.faults.is_none()
+        && options.links.is_none()
+        && !options.lies;
     if is_complete_run && totals.runs >= RUNS_FOR_COVERAGE && !missing.is_empty() {
         println!("\nFAILED: these never occurred: {}", missing.join(", "));
         return ExitCode::FAILURE;
