@@ -151,7 +151,7 @@ class Grapevine(Cluster):
 
     def watch(self, client, key):
         client.do("shared_watch", prefix=key)
-        return (json.loads(line)["value"] for line in client.file)
+        return (event["value"] for event in map(json.loads, client.file) if "value" in event)
 
     def publish(self, client, text):
         return client.do("publish", topic="t", value=text)
