@@ -34,6 +34,9 @@ pub(super) struct Join {
     /// The heartbeat interval, which the backoff and the patience depend on.
     interval: Duration,
     phase: Phase,
+    /// The sorted addresses and generations that were known when this node agreed on the members.
+    /// The join waits for the live ones, even if they have been out of reach in between.
+    known: Vec<(PeerAddr, u64)>,
     began: Instant,
     next_attempt: Instant,
     backoff: Duration,
@@ -79,6 +82,7 @@ impl Join {
             seeds: seeds.into_iter().map(Seed::new).collect(),
             interval,
             phase: Phase::Searching,
+            known: Vec::new(),
             began: now,
             next_attempt: now,
             backoff: FIRST_BACKOFF.min(interval / 2),
@@ -120,6 +124,7 @@ impl Join {
     /// Ends the join without a cluster, or because another join has found one.
     pub(super) fn end(&mut self) {
         self.phase = Phase::Done;
+        self.known = Vec::new();
     }
 
     pub(super) fn search_again(&mut self) {
@@ -268,6 +273,8 @@ impl Join {
     /// peer has and this node is missing.
     pub(super) fn agree(&mut self, cx: &mut Context, peer: PeerAddr, heartbeat: &Heartbeat) {
         self.phase = Phase::Entries { agreed: cx.now };
+        self.known = cx.members.iter().map(|(peer, member)| (peer, member.generation())).collect();
+        self.known.sort_unstable();
         if heartbeat.fingerprint == cx.members.fingerprint() {
             return;
         }
@@ -316,7 +323,11 @@ impl Join {
         if is_fetching(members, self.began, agreed) {
             return;
         }
-        let was_there = |peer| members.get(peer).is_some_and(|member| member.since() <= agreed);
+        let was_there = |peer| {
+            members
+                .get(peer)
+                .is_some_and(|it| self.known.binary_search(&(peer, it.generation())).is_ok())
+        };
         if matches!(self.phase, Phase::Entries { .. }) {
             let version = |peer| Some((peer, members.get(peer)?.progress().max_version));
             let owners = members.awaiting().filter(|peer| was_there(*peer));
@@ -329,7 +340,7 @@ impl Join {
             });
             let has_everything = versions.is_empty() && !members.pending().any(was_there);
             if has_everything && over_limit(members).is_none() {
-                self.phase = Phase::Done;
+                self.end();
             }
         }
     }

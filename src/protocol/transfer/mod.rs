@@ -137,6 +137,10 @@ impl Transfers {
         }
         let lacks_values = |member: &Peer| !member.map().has_all_values();
         self.values.retain(|owner, _| cx.members.get(*owner).is_some_and(lacks_values));
+        // What has been postponed may be due by now, or forgotten.
+        self.entries.retain(|owner, _| cx.members.get(*owner).is_some());
+        self.turns.retain(|owner| cx.members.get(*owner).is_some());
+        self.has_changed = true;
     }
 
     /// Whether data has been missing for longer than a transfer should take.
@@ -372,6 +376,10 @@ impl Transfers {
             }
             return;
         }
+        self.postpone_departed(cx, &mut transfer);
+        if transfer.owner().is_none() {
+            return;
+        }
         // Values that wait in the same line follow this one. If it is arriving, they let it finish,
         // because only a whole value can be read or passed on. If it leaves a busy or silent
         // server, they needn't each find that out for themselves.
@@ -388,6 +396,21 @@ impl Transfers {
         }
         self.running.push(transfer);
         self.running.extend(followers);
+    }
+
+    /// Moves the maps that have to [wait for the join](waits_for_join) back to the missing ones.
+    fn postpone_departed(&mut self, cx: &Context, transfer: &mut Transfer) {
+        let Transfer { target: Target::Entries(entries), server, since, .. } = transfer else {
+            return;
+        };
+        for owner in entries.owners().filter(|owner| waits_for_join(cx, *owner)) {
+            let progress =
+                Progress { max_version: u64::MAX, ..Scope::Lasting.progress(&cx.members, owner) };
+            let missing =
+                MissingEntries { source: *server, progress, is_recent: false, since: *since };
+            self.entries.insert(owner, missing);
+        }
+        entries.retain(|owner| !waits_for_join(cx, owner));
     }
 
     /// Adds a second transfer for the lasting entries, if the first one is taking long. Entries
@@ -555,7 +578,9 @@ impl Transfers {
             let waiting: Vec<_> = waiting.map(|it| it.announcer.unwrap_or(it.server).to).collect();
             let all =
                 self.entries.iter().filter(|(_, missing)| !waiting.contains(&missing.source.to));
-            let unrequested = all.filter(|(owner, _)| !self.is_fetching(**owner, scope));
+            let unrequested = all.filter(|(owner, _)| {
+                !self.is_fetching(**owner, scope) && !waits_for_join(cx, **owner)
+            });
             let oldest = unrequested.clone().min_by_key(|(_, missing)| missing.since);
             let Some((&oldest_owner, &oldest)) = oldest else { return };
             let mut owners: Vec<(PeerAddr, u64)> = unrequested
@@ -598,7 +623,7 @@ impl Transfers {
         let may_begin = |owner: &PeerAddr| {
             owners.len() < MAX_UNFINISHED || !self.values.get(owner).is_some_and(is_narrow)
         };
-        let index = self.turns.iter().position(may_begin)?;
+        let index = self.turns.iter().position(|it| may_begin(it) && !waits_for_join(cx, *it))?;
         self.turns.remove(index)
     }
 
@@ -653,6 +678,11 @@ impl Transfers {
 /// The entries that this node fetches. Transient ones from before its join are of no use to it.
 fn usual_scope(cx: &Context) -> Scope {
     if cx.has_joined() { Scope::All } else { Scope::Lasting }
+}
+
+/// A join needs only the maps of live members, so the others mustn't take up its link.
+fn waits_for_join(cx: &Context, owner: PeerAddr) -> bool {
+    !cx.has_joined() && !cx.members.is_alive(owner)
 }
 
 fn in_flight<'a>(transfers: impl Iterator<Item = &'a Transfer>) -> usize {

@@ -8,7 +8,7 @@ use grapevine::{
     PeerAddr, Update, Value,
 };
 use grapevine_testkit::nodes::{MINUTE, each_seed, live_peers};
-use grapevine_testkit::{checked_sim, ms, sized};
+use grapevine_testkit::{checked_sim, ms, secs, sized};
 
 /// A network with this loss and a delay of 5 to 25 ms.
 fn network(loss: f64) -> Faults {
@@ -413,4 +413,52 @@ fn seed_starts_the_cluster_although_its_first_visitor_is_gone() {
         visitor.leave(ms(500)).unwrap();
         seed.wait_joined(ms(3_000)).unwrap();
     });
+}
+
+#[test]
+fn maps_of_crashed_members_wait_until_a_slow_join_is_over() {
+    for size in [500, 10_000] {
+        let sim = &Sim::new(1);
+        let mut nodes = cluster(sim, "web", 8, |builder| builder);
+        let keys = 200_000 / size;
+        for node in &nodes {
+            for key in 0..keys {
+                node.set(&format!("key/{key}"), &"x".repeat(size)).unwrap();
+            }
+        }
+        let node = slow_newcomer(sim, &nodes[0]);
+        let crashed = nodes.split_off(2);
+        crashed.iter().for_each(Node::stop);
+        // The link needs 13 s for the two live maps, and 50 s for all.
+        node.wait_joined(secs(35)).unwrap();
+        assert_eq!(node.find("key/").len(), 2 * keys);
+        assert!(sim.run_until(secs(120), || node.stats().bytes_received > 1_600_000));
+    }
+}
+
+#[test]
+fn join_waits_for_a_member_that_was_briefly_out_of_reach() {
+    for seed in 1..=sized(4, 40) {
+        let sim = &Sim::new(seed);
+        let nodes = cluster(sim, "web", 4, |builder| builder);
+        for (number, node) in nodes.iter().cycle().take(16).enumerate() {
+            node.set(&format!("large/{number}"), &"x".repeat(50_000)).unwrap();
+        }
+        let node = slow_newcomer(sim, &nodes[0]);
+        sim.isolate(nodes[1].addr());
+        sim.run_for(secs(14));
+        sim.heal();
+        node.wait_joined(MINUTE).unwrap();
+        assert_eq!(node.find("large/").len(), 16, "seed {seed}");
+    }
+}
+
+/// Lets a cluster settle, and runs the first two seconds of a join at 256 kbit/s.
+fn slow_newcomer(sim: &Sim, seed: &Node) -> Node {
+    sim.run_for(secs(20));
+    let node = sim.start(Node::builder().seed(seed.addr())).unwrap();
+    let link = Link::UNLIMITED.with_bytes_per_second(32_000).with_delay(ms(30));
+    sim.set_links(node.addr(), link, link);
+    sim.run_for(secs(2));
+    node
 }
