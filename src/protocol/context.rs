@@ -11,19 +11,20 @@ use log::Level;
 use crate::config::Config;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
+use crate::protocol::bursts::Bursts;
 use crate::protocol::clock::Limiter;
 use crate::protocol::departures::Departures;
 use crate::protocol::headway::Headway;
 use crate::protocol::incidents::Incidents;
 use crate::protocol::output::Output;
 use crate::protocol::path::{
-    Delays, Estimate, Estimates, Path, ReplyBudget, RoundTrip, Sender, Tokens, Uplink,
-    is_much_longer,
+    Delays, Estimate, Estimates, MIN_LATENESS, Path, ReplyBudget, RoundTrip, Sender, Tokens,
+    Uplink, is_much_longer,
 };
 use crate::protocol::readiness::Readiness;
 use crate::protocol::state::{KeyCache, Members, Progress, Record, Table};
 use crate::protocol::wire::{
-    FIELD_BYTES, Header, Message, NO_KEY, Ping, Probe, RecordsMessage, SAFE_DATAGRAM, Seal,
+    FIELD_BYTES, Header, Message, NO_KEY, Ping, Probe, RecordsMessage, Report, SAFE_DATAGRAM, Seal,
     generation_hash, put_record, room_for_record,
 };
 use crate::stats::{Refusal, Stats};
@@ -124,6 +125,9 @@ pub(crate) struct Context {
     pub(crate) headway: Option<Headway>,
     pub(crate) estimates: Estimates,
     pub(crate) uplink: Uplink,
+    pub(crate) bursts: Bursts,
+    /// The number of heartbeats and keepalives that this node has sent.
+    pub(crate) heartbeat_counter: u64,
     /// Whether even the path to the nearest peer has proved too slow lately.
     pub(crate) has_slow_link: bool,
     /// Until this time, the answers to this node's requests count as filling its downlink.
@@ -169,6 +173,8 @@ impl Context {
             round_trip: RoundTrip::UNKNOWN,
             estimates: Estimates::default(),
             uplink: Uplink::default(),
+            bursts: Bursts::default(),
+            heartbeat_counter: 0,
             has_slow_link: false,
             downlink_full_until: Instant::ZERO,
             tokens: Tokens::new([rng.u64(..), rng.u64(..)]),
@@ -284,7 +290,11 @@ impl Context {
     /// Adds a round-trip sample to the estimates for a peer and for the cluster.
     pub(crate) fn measure(&mut self, peer: PeerAddr, sample: Duration) -> Delays {
         self.note_round_trip(peer, sample);
-        self.estimates.keep(self.now, peer, self.round_trip).sample(self.now, sample)
+        let path = self.estimates.keep(self.now, peer, self.round_trip);
+        if path.is_remote() && sample <= path.base() + MIN_LATENESS {
+            self.bursts.found_no_queue(self.now - sample);
+        }
+        path.sample(self.now, sample)
     }
 
     /// Adds a round-trip sample from one peer to the cluster-wide estimate.
@@ -333,7 +343,34 @@ impl Context {
         if let Some(contact) = self.members.contact_mut(PeerAddr::from(to)) {
             contact.bytes_sent += sent as u64;
         }
+        self.bursts.sent.count(message, sent);
+        if let Some(observers) = self.bursts.check(self.now) {
+            self.send_keepalive(&observers);
+        }
         sent
+    }
+
+    /// Whether a queue may hold up the heartbeats between this node and remote members.
+    pub(crate) fn expects_queue(&self) -> bool {
+        self.has_slow_link || self.bursts.is_recent(self.now) || self.sees_long_queue()
+    }
+
+    /// Whether a path beyond the local network has a queue that is long enough to upset heartbeats.
+    /// There is no telling whose link it is on, or who else is behind that link.
+    pub(crate) fn sees_long_queue(&self) -> bool {
+        let mut paths = self.estimates.iter().map(|(_, path)| path);
+        paths.any(|path| path.is_remote() && path.longest_wait(self.now) > self.config.interval / 2)
+    }
+
+    /// A keepalive is a report on this node itself. A heartbeat would make the observers fetch what
+    /// is still on its way.
+    fn send_keepalive(&mut self, observers: &[PeerAddr]) {
+        self.heartbeat_counter += 1;
+        let report =
+            Report { peer: self.me(), counter: self.heartbeat_counter, age: Duration::ZERO };
+        for &observer in observers {
+            self.send(&self.path_to(observer).bare(), &Message::Report(report));
+        }
     }
 
     /// Sends a request. Losing it would leave the path idle until its timeout, so it goes out

@@ -13,6 +13,7 @@ mod clock;
 mod output;
 mod path;
 mod incidents;
+mod bursts;
 pub(crate) mod departures;
 mod headway;
 mod readiness;

@@ -372,6 +372,7 @@ impl Core {
             self.refutation.check(cx, sender.from, claim, Status::ALIVE);
             return Err(Refusal::OwnMessage);
         }
+        cx.bursts.received.count(&opened.message, sender.size);
         let was_isolated = self.isolation.hear(cx, sender.peer);
         if was_isolated {
             self.observers.probe_again();
@@ -385,6 +386,9 @@ impl Core {
         let cx = &mut self.cx;
         let is_known_generation =
             cx.members.of_generation(sender.peer, sender.generation).is_some();
+        if is_known_generation {
+            self.suspicions.hear(cx.awake, sender.peer);
+        }
         if is_known_generation && cx.members.is_doubted(sender.peer) {
             cx.notify(Notice::SignOfLife(sender.peer));
         }

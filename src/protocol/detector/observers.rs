@@ -18,7 +18,7 @@ use crate::protocol::detector::suspicion::shortest_suspicion;
 use crate::protocol::detector::tuning::Tuning;
 use crate::protocol::membership;
 use crate::protocol::output::Output;
-use crate::protocol::path::{MAX_AMPLIFICATION, Path, Sender};
+use crate::protocol::path::{LOCAL_ROUND_TRIP, MAX_AMPLIFICATION, Path, Sender};
 use crate::protocol::ring::Ring;
 use crate::protocol::state::Members;
 use crate::protocol::wire::{Heartbeat, Message, Probe, Report};
@@ -73,8 +73,10 @@ struct Observed {
     is_swept: bool,
     probes: Probes,
     answer_time: AnswerTime,
-    /// Whether it or this node is behind a slow link, whose queue can hold up heartbeats.
+    /// Whether it or this node may be behind a slow link, whose queue can hold up heartbeats.
     has_slow_link: bool,
+    /// Whether it has sent a keepalive since its last heartbeat. A second one shows a burst.
+    has_sent_keepalive: bool,
 }
 
 /// Measures how long a member takes to answer a probe.
@@ -84,6 +86,9 @@ struct AnswerTime {
     shortest: Option<Duration>,
     last_probe: Option<Instant>,
     timed_probe: Option<Instant>,
+    /// Whether the last answer came at once. `shortest` won't do, because a stray answer can
+    /// arrive just after a probe.
+    is_local: bool,
 }
 
 impl AnswerTime {
@@ -95,7 +100,14 @@ impl AnswerTime {
         }
     }
 
+    fn is_remote(&self) -> bool {
+        self.shortest > Some(LOCAL_ROUND_TRIP)
+    }
+
     fn answered(&mut self, awake: Instant, longest: Duration) {
+        if let Some(sent) = self.last_probe.filter(|sent| awake - *sent <= longest) {
+            self.is_local = awake - sent <= LOCAL_ROUND_TRIP;
+        }
         if let Some(sent) = self.timed_probe.take() {
             self.shortest = Some(self.shortest.unwrap_or(longest).min(awake - sent));
         }
@@ -130,7 +142,7 @@ struct SignOfLife {
     at: Instant,
     /// The member that reported it.
     relay: Option<PeerAddr>,
-    /// Whether it answers a probe, and so says nothing about the rhythm of the heartbeats.
+    /// Whether it comes out of turn, and so says nothing about the rhythm of the heartbeats.
     is_answer: bool,
 }
 
@@ -154,8 +166,6 @@ struct Reported {
 #[derive(Debug)]
 pub(crate) struct Observers {
     ring: Ring,
-    /// The number of heartbeats that this node has sent.
-    counter: u64,
     next_heartbeat: Instant,
     /// This node's predecessors on the ring, plus any members it is watching only until their next
     /// sign of life.
@@ -177,7 +187,6 @@ impl Observers {
     pub(crate) fn new(now: Instant, config: &Config, members: &Members, rng: &mut Rng) -> Self {
         Observers {
             ring: ring_around(members, members.me(), &[]),
-            counter: 0,
             next_heartbeat: now + config.interval.mul_f64(rng.f64()),
             observed: Vec::new(),
             relayed: Vec::new(),
@@ -202,7 +211,8 @@ impl Observers {
         if cx.members.alive().is_empty() {
             self.only_answers_since = None;
         }
-        let heartbeat = Message::Heartbeat(self.new_heartbeat(cx));
+        self.watch_for_bursts(cx);
+        let heartbeat = Message::Heartbeat(new_heartbeat(cx));
         for observer in self.ring.successors() {
             cx.send(&cx.path_to(observer).bare(), &heartbeat);
         }
@@ -211,6 +221,18 @@ impl Observers {
         }
         let memory = cx.config.interval * REPORT_MEMORY;
         self.reported.retain(|reported| cx.awake - reported.at < memory);
+    }
+
+    /// Begins an interval of traffic. It needs no keepalives if its heartbeat warns of a queue.
+    fn watch_for_bursts(&self, cx: &mut Context) {
+        let has_remote_peers = self.observed.iter().any(|it| it.answer_time.is_remote())
+            || cx.estimates.iter().any(|(_, path)| path.is_remote());
+        let unaware =
+            if cx.expects_queue() { Vec::new() } else { self.ring.successors().collect() };
+        cx.bursts.handle_interval(has_remote_peers.then_some(unaware));
+        if cx.sees_long_queue() {
+            cx.bursts.forget_peaks();
+        }
     }
 
     /// Probes the members whose round trips may delay a report, in case they were only slow once.
@@ -228,21 +250,8 @@ impl Observers {
     pub(crate) fn announce_readiness(&mut self, cx: &mut Context) {
         const PEERS: usize = 8;
         for peer in cx.sample(PEERS) {
-            let heartbeat = Heartbeat { is_answer: true, ..self.new_heartbeat(cx) };
+            let heartbeat = Heartbeat { is_answer: true, ..new_heartbeat(cx) };
             cx.send(&cx.path_to(peer).bare(), &Message::Heartbeat(heartbeat));
-        }
-    }
-
-    fn new_heartbeat(&mut self, cx: &Context) -> Heartbeat {
-        self.counter += 1;
-        Heartbeat {
-            counter: self.counter,
-            status: cx.members.own_record().status,
-            fingerprint: cx.members.fingerprint(),
-            is_joining: cx.may_lack_state(),
-            is_answer: false,
-            has_slow_link: cx.has_slow_link,
-            table_sum: cx.table.sum(),
         }
     }
 
@@ -350,6 +359,7 @@ impl Observers {
             probes: Probes::default(),
             answer_time: AnswerTime::default(),
             has_slow_link: false,
+            has_sent_keepalive: false,
         });
     }
 
@@ -410,7 +420,8 @@ impl Observers {
             self.warn_of_wrong_address(cx.now, cx.me(), &mut cx.out);
         }
         if let Some(observed) = self.get_mut(peer) {
-            observed.has_slow_link = heartbeat.has_slow_link || cx.has_slow_link;
+            observed.has_slow_link = heartbeat.has_slow_link;
+            observed.has_sent_keepalive = false;
             if is_answer {
                 observed.answer_time.answered(cx.awake, cx.config.interval * ANSWER_INTERVALS);
             }
@@ -445,6 +456,9 @@ impl Observers {
     /// this node has, that is a sign of life. Otherwise another observer has confirmed the silence.
     pub(crate) fn handle_report(&mut self, cx: &mut Context, sender: &Sender, report: &Report) {
         let Report { peer, counter, age } = *report;
+        if peer == sender.peer {
+            return self.handle_keepalive(cx.awake, sender, counter);
+        }
         let Some(observed) = self.get_mut(peer) else { return };
         if observed.probes.count == 0 {
             return;
@@ -465,6 +479,19 @@ impl Observers {
             self.note_sign_of_life(peer, sign);
             cx.notify(Notice::SignOfLife(peer));
         }
+    }
+
+    fn handle_keepalive(&mut self, awake: Instant, sender: &Sender, counter: u64) {
+        let Some(observed) = self.get_mut(sender.peer) else { return };
+        if sender.is_stranger || counter <= observed.counter {
+            return;
+        }
+        observed.has_slow_link |= observed.has_sent_keepalive;
+        observed.has_sent_keepalive = true;
+        // It may stand in for a lost heartbeat, and that gap is no part of the rhythm.
+        observed.detector.skip_interval();
+        let sign = SignOfLife { counter, at: awake, relay: None, is_answer: true };
+        self.note_sign_of_life(sender.peer, sign);
     }
 
     /// Stops probing a peer, unless this node has already seen this heartbeat or a later one.
@@ -498,7 +525,7 @@ impl Observers {
     pub(crate) fn handle_probe(&mut self, cx: &mut Context, sender: &Sender, peer: PeerAddr) {
         let path = sender.path.bare();
         if peer == cx.me() {
-            let heartbeat = self.new_heartbeat(cx);
+            let heartbeat = new_heartbeat(cx);
             cx.send(&path, &Message::Heartbeat(Heartbeat { is_answer: true, ..heartbeat }));
             return;
         }
@@ -586,6 +613,8 @@ impl Observers {
     /// Probes an observed member once more, and decides what its silence so far means.
     fn handle_silence(&mut self, cx: &mut Context, index: usize, isolation: &mut Isolation) {
         let observed = &mut self.observed[index];
+        let is_local = observed.answer_time.is_local || cx.estimate(observed.peer).is_local();
+        observed.has_slow_link = !is_local && (observed.has_slow_link || cx.expects_queue());
         let earlier = observed.probes;
         let has_heard_anyone = earlier.count == 0 || isolation.has_heard_since(earlier.last);
         observed.probes.unheard =
@@ -635,6 +664,19 @@ impl Observers {
         if !self.is_observer_of(peer) {
             self.stop_observing(peer);
         }
+    }
+}
+
+fn new_heartbeat(cx: &mut Context) -> Heartbeat {
+    cx.heartbeat_counter += 1;
+    Heartbeat {
+        counter: cx.heartbeat_counter,
+        status: cx.members.own_record().status,
+        fingerprint: cx.members.fingerprint(),
+        is_joining: cx.may_lack_state(),
+        is_answer: false,
+        has_slow_link: cx.expects_queue(),
+        table_sum: cx.table.sum(),
     }
 }
 
@@ -773,6 +815,18 @@ impl Timeouts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stray_answer_does_not_make_a_member_local() {
+        let at = |millis| Instant::ZERO + Duration::from_millis(millis);
+        let longest = Duration::from_secs(2);
+        let mut time = AnswerTime::default();
+        time.probed(at(0), longest);
+        time.answered(at(3), longest);
+        assert!(time.is_local);
+        time.answered(at(60), longest);
+        assert!(!time.is_local);
+    }
 
     #[test]
     fn member_that_has_never_answered_is_probed_directly_at_first() {

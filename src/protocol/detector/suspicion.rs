@@ -30,6 +30,8 @@ const MIN_ROUND: Duration = Duration::from_millis(25);
 /// How much a recent refutation extends other suspicions, and how recent it has to be. This covers
 /// a few round trips around the world.
 const EXTENSION: Duration = Duration::from_secs(1);
+/// What a path that hasn't been measured may take, even with two satellite hops.
+const LONGEST_ROUND_TRIP: Duration = Duration::from_secs(2);
 /// The longest extension. A report and its refutation may each wait in a full queue.
 const MAX_EXTENSION: Duration = MAX_BACKOFF.saturating_mul(2);
 
@@ -44,6 +46,9 @@ struct Suspicion {
     asked: Option<u32>,
     /// When the last round ended. Extensions count from here, so they don't add up.
     rounds_ended: Option<Instant>,
+    /// When the suspect was first heard from. Later datagrams don't count, or replays could keep it
+    /// alive.
+    heard: Option<Instant>,
 }
 
 /// The peers under suspicion. Times are on the awake clock, which stops during pauses.
@@ -96,7 +101,8 @@ impl Suspicions {
         let asks = cx.rng.usize(..=cx.members.alive().len()) < ASKING as usize;
         let due = cx.awake + round_with(cx, peer);
         let asked = asks.then_some(0);
-        let suspicion = Suspicion { began: cx.awake, due, rounds: 0, asked, rounds_ended: None };
+        let suspicion =
+            Suspicion { began: cx.awake, due, rounds: 0, asked, rounds_ended: None, heard: None };
         self.suspects.insert(peer, suspicion);
         self.deadline = Some(self.deadline.map_or(due, |other| other.min(due)));
     }
@@ -104,6 +110,13 @@ impl Suspicions {
     /// Notes that this node or a peer has refuted a report.
     pub(crate) fn refuted(&mut self, awake: Instant) {
         self.extends_until = awake + EXTENSION;
+    }
+
+    /// Notes a datagram from a peer. If that is a suspect, its refutation is a round trip away.
+    pub(crate) fn hear(&mut self, awake: Instant, peer: PeerAddr) {
+        if let Some(suspicion) = self.suspects.get_mut(&peer) {
+            suspicion.heard.get_or_insert(awake);
+        }
     }
 
     /// Asks every suspect again, because this node may have missed their refutations.
@@ -150,12 +163,20 @@ impl Suspicions {
             if suspicion.rounds < ROUNDS {
                 continue;
             }
-            let may_be_distant = awake < self.extends_until || is_unmeasured_newcomer(cx, peer);
-            let for_distance = if may_be_distant { EXTENSION } else { Duration::ZERO };
+            let for_distance = if is_unmeasured_newcomer(cx, peer) {
+                LONGEST_ROUND_TRIP
+            } else if awake < self.extends_until {
+                EXTENSION
+            } else {
+                Duration::ZERO
+            };
             let extension = for_distance.max(queue_extension(cx, peer));
             let extended = *suspicion.rounds_ended.get_or_insert(awake) + extension;
             // The suspect may have turned out to be farther away than the first rounds assumed.
             suspicion.due = extended.max(suspicion.began + round_with(cx, peer) * ROUNDS);
+            if let Some(heard) = suspicion.heard {
+                suspicion.due = suspicion.due.max(heard + LONGEST_ROUND_TRIP);
+            }
             if suspicion.due <= awake {
                 failed.push(peer);
             }
@@ -229,6 +250,13 @@ mod tests {
         });
         assert!((1_000..1_500).contains(&(short - none)), "{short} ms");
         assert_eq!(long - none, 4_000);
+    }
+
+    #[test]
+    fn unmeasured_newcomer_has_time_to_refute_from_any_distance() {
+        let cx = &mut Context::with_peers(2);
+        let suspect = cx.members.alive()[0];
+        assert_eq!(length(cx, suspect, |_| ()), 2_300);
     }
 
     #[test]

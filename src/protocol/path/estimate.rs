@@ -180,6 +180,14 @@ impl Estimate {
         self.queue.as_ref().map(QueueDelay::current)
     }
 
+    /// The longest time that any of the last few samples has spent in queues, unless those have
+    /// had time to drain.
+    pub(crate) fn longest_wait(&self, now: Instant) -> Duration {
+        let queue = self.queue.filter(|_| self.round_trip.age(now) <= self.congestion_cycle());
+        let longest = queue.and_then(|queue| queue.recent.into_iter().max());
+        longest.unwrap_or_default().saturating_sub(self.base())
+    }
+
     /// Whether the last few samples have found a queue, however short.
     pub(crate) fn has_queue(&self) -> bool {
         self.current() > Some(self.base() + MIN_LATENESS)

@@ -58,7 +58,7 @@ pub struct Heartbeat {
     pub is_joining: bool,
     /// Whether it answers a probe.
     pub is_answer: bool,
-    /// Whether the sender's link has had a long queue lately, so its next heartbeats may be late.
+    /// Whether the sender's link may have a long queue, so its next heartbeats may be late.
     pub has_slow_link: bool,
     /// The [sum](crate::protocol::state::Table::sum) of the sender's shared keys.
     pub table_sum: u64,
@@ -85,7 +85,7 @@ pub struct Ping {
     pub failed_ago: Option<Duration>,
 }
 
-/// The last heartbeat that an observer has received.
+/// The last heartbeat that an observer has received. A report on its own sender is a keepalive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Report {
     /// The member.

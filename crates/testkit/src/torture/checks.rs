@@ -233,14 +233,8 @@ impl Run<'_> {
         let links = self.torture.links.between(reporter.member, reported.member);
         let detection = self.intervals(5) + links.round_trip() * DETECTION_ROUND_TRIPS;
         let separates = |fault: &Fault| fault.separates(reporter.member, reported.member);
-        // A newcomer has measured nothing yet, so it may believe those who can't reach a member.
-        let hides_it = |fault: &Fault| {
-            self.processes.iter().any(|other| fault.separates(other.member, reported.member))
-        };
         let excuse = if self.faults_since(time - detection).any(separates) {
             Some(Excuse::Unreachable)
-        } else if reporter.ready.is_none() && self.faults_since(time - detection).any(hides_it) {
-            Some(Excuse::JoinInPartition)
         } else if reported.is_foreign() {
             Some(Excuse::MergeThroughSeed)
         } else {

@@ -1,5 +1,6 @@
 //! Failure detection: how soon a crash is known, and that no healthy member is reported as failed.
 
+mod bursts;
 mod crashes;
 mod networks;
 mod observers;
