@@ -274,7 +274,6 @@ impl Join {
     pub(super) fn agree(&mut self, cx: &mut Context, peer: PeerAddr, heartbeat: &Heartbeat) {
         self.phase = Phase::Entries { agreed: cx.now };
         self.known = cx.members.iter().map(|(peer, member)| (peer, member.generation())).collect();
-        self.known.sort_unstable();
         if heartbeat.fingerprint == cx.members.fingerprint() {
             return;
         }
