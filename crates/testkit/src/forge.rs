@@ -100,7 +100,7 @@ impl Forger<'_> {
             fingerprint: 0,
             is_joining: false,
             is_answer: false,
-            has_slow_link: false,
+            expects_queue: false,
             table_sum: 0,
         }))
     }

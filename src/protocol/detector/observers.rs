@@ -74,7 +74,7 @@ struct Observed {
     probes: Probes,
     answer_time: AnswerTime,
     /// Whether it or this node may be behind a slow link, whose queue can hold up heartbeats.
-    has_slow_link: bool,
+    expects_queue: bool,
     /// Whether it has sent a keepalive since its last heartbeat. A second one shows a burst.
     has_sent_keepalive: bool,
 }
@@ -228,8 +228,9 @@ impl Observers {
         let has_remote_peers = self.observed.iter().any(|it| it.answer_time.is_remote())
             || cx.estimates.iter().any(|(_, path)| path.is_remote());
         let unaware =
-            if cx.expects_queue() { Vec::new() } else { self.ring.successors().collect() };
-        cx.bursts.handle_interval(has_remote_peers.then_some(unaware));
+            || if cx.expects_queue() { Vec::new() } else { self.ring.successors().collect() };
+        let observers = has_remote_peers.then(unaware);
+        cx.bursts.handle_interval(observers);
         if cx.sees_long_queue() {
             cx.bursts.forget_peaks();
         }
@@ -358,7 +359,7 @@ impl Observers {
             is_swept: !self.is_observer_of(peer),
             probes: Probes::default(),
             answer_time: AnswerTime::default(),
-            has_slow_link: false,
+            expects_queue: false,
             has_sent_keepalive: false,
         });
     }
@@ -420,7 +421,7 @@ impl Observers {
             self.warn_of_wrong_address(cx.now, cx.me(), &mut cx.out);
         }
         if let Some(observed) = self.get_mut(peer) {
-            observed.has_slow_link = heartbeat.has_slow_link;
+            observed.expects_queue = heartbeat.expects_queue;
             observed.has_sent_keepalive = false;
             if is_answer {
                 observed.answer_time.answered(cx.awake, cx.config.interval * ANSWER_INTERVALS);
@@ -486,7 +487,7 @@ impl Observers {
         if sender.is_stranger || counter <= observed.counter {
             return;
         }
-        observed.has_slow_link |= observed.has_sent_keepalive;
+        observed.expects_queue |= observed.has_sent_keepalive;
         observed.has_sent_keepalive = true;
         // It may stand in for a lost heartbeat, and that gap is no part of the rhythm.
         observed.detector.skip_interval();
@@ -614,7 +615,7 @@ impl Observers {
     fn handle_silence(&mut self, cx: &mut Context, index: usize, isolation: &mut Isolation) {
         let observed = &mut self.observed[index];
         let is_local = observed.answer_time.is_local || cx.estimate(observed.peer).is_local();
-        observed.has_slow_link = !is_local && (observed.has_slow_link || cx.expects_queue());
+        observed.expects_queue = !is_local && (observed.expects_queue || cx.expects_queue());
         let earlier = observed.probes;
         let has_heard_anyone = earlier.count == 0 || isolation.has_heard_since(earlier.last);
         observed.probes.unheard =
@@ -675,7 +676,7 @@ fn new_heartbeat(cx: &mut Context) -> Heartbeat {
         fingerprint: cx.members.fingerprint(),
         is_joining: cx.may_lack_state(),
         is_answer: false,
-        has_slow_link: cx.expects_queue(),
+        expects_queue: cx.expects_queue(),
         table_sum: cx.table.sum(),
     }
 }
@@ -798,7 +799,7 @@ impl Timeouts {
     /// just as φ reaches the threshold. But a distant member needs time to answer its probes, or a
     /// single lost heartbeat would make it fail.
     fn reports_at(&self, observed: &Observed) -> Instant {
-        let queue = self.interval * if observed.has_slow_link { ANSWER_INTERVALS } else { 0 };
+        let queue = self.interval * if observed.expects_queue { ANSWER_INTERVALS } else { 0 };
         let deadline = self.fails_at(observed) + observed.patience + queue;
         let is_confirmed = observed.probes.is_confirmed;
         let lead = if is_confirmed { shortest_suspicion(self.interval) } else { Duration::ZERO };

@@ -148,7 +148,7 @@ fn real() -> Vec<u8> {
         fingerprint: 1,
         is_joining: false,
         is_answer: false,
-        has_slow_link: false,
+        expects_queue: false,
         table_sum: 0,
     };
     let mut plain = Vec::new();

@@ -427,8 +427,9 @@ fn maps_of_crashed_members_wait_until_a_slow_join_is_over() {
             }
         }
         let node = slow_newcomer(sim, &nodes[0]);
-        let crashed = nodes.split_off(2);
-        crashed.iter().for_each(Node::stop);
+        for crashed in nodes.split_off(2) {
+            crashed.stop();
+        }
         // The link needs 13 s for the two live maps, and 50 s for all.
         node.wait_joined(secs(35)).unwrap();
         assert_eq!(node.find("key/").len(), 2 * keys);
