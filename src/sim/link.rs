@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use fastrand::Rng;
+
 use crate::instant::Instant;
 
 /// One direction of a host's connection to the network, for
@@ -37,6 +39,15 @@ pub struct Link {
     /// Whether a policer enforces the rate. Datagrams then pass without waiting, and those that
     /// wouldn't have fit in the [`queue`](Link::queue) are dropped. Default `false`.
     pub is_policed: bool,
+    /// Each datagram takes a random time of up to this much longer, but never overtakes another
+    /// one. Defaults to zero.
+    pub jitter: Duration,
+    /// How long the link holds datagrams back between two bursts, like a radio that shares its
+    /// channel. Defaults to zero, which means that it delivers all the time.
+    pub gap: Duration,
+    /// How long the link delivers after each [`gap`](Link::gap). Defaults to zero, which means that
+    /// it delivers only what it has held back.
+    pub burst: Duration,
 }
 
 impl Link {
@@ -46,6 +57,9 @@ impl Link {
         queue: Duration::from_secs(1),
         delay: Duration::ZERO,
         is_policed: false,
+        jitter: Duration::ZERO,
+        gap: Duration::ZERO,
+        burst: Duration::ZERO,
     };
 
     /// Sets [`bytes_per_second`](Self::bytes_per_second).
@@ -75,6 +89,28 @@ impl Link {
         self.is_policed = true;
         self
     }
+
+    /// Sets [`jitter`](Self::jitter).
+    #[must_use]
+    pub const fn with_jitter(mut self, jitter: Duration) -> Self {
+        self.jitter = jitter;
+        self
+    }
+
+    /// Sets [`burst`](Self::burst) and [`gap`](Self::gap).
+    #[must_use]
+    pub const fn with_bursts(mut self, burst: Duration, gap: Duration) -> Self {
+        self.burst = burst;
+        self.gap = gap;
+        self
+    }
+
+    /// How long a datagram that is due at `time` waits for the next burst.
+    fn time_to_burst(&self, time: Instant) -> Duration {
+        let period = self.gap.saturating_add(self.burst).as_micros();
+        let phase = u128::from(time.as_micros()).checked_rem(period).unwrap_or(0);
+        self.gap.saturating_sub(Duration::from_micros(phase as u64))
+    }
 }
 
 impl Default for Link {
@@ -88,19 +124,36 @@ impl Default for Link {
 pub(super) struct Queue {
     /// When the last of them will have been sent.
     empty_at: Instant,
+    /// When it will have arrived, on a link with jitter.
+    last_arrival: Instant,
 }
 
 impl Queue {
     /// Returns how long `bytes` take to cross the link, or `None` if the queue is full.
-    pub(super) fn cross(&mut self, now: Instant, link: &Link, bytes: usize) -> Option<Duration> {
-        let Some(rate) = link.bytes_per_second else { return Some(link.delay) };
+    pub(super) fn cross(
+        &mut self,
+        now: Instant,
+        link: &Link,
+        bytes: usize,
+        rng: &mut Rng,
+    ) -> Option<Duration> {
+        let mut time = self.send(now, link, bytes)?.saturating_add(link.delay);
+        if !link.jitter.is_zero() {
+            time = time.saturating_add(link.jitter.mul_f64(rng.f64())).max(self.last_arrival - now);
+            self.last_arrival = now + time;
+        }
+        Some(time.saturating_add(link.time_to_burst(now + time)))
+    }
+
+    /// Returns how long the link's rate holds up `bytes`, or `None` if the queue is full.
+    fn send(&mut self, now: Instant, link: &Link, bytes: usize) -> Option<Duration> {
+        let Some(rate) = link.bytes_per_second else { return Some(Duration::ZERO) };
         if self.empty_at - now > link.queue {
             return None;
         }
         let sending_time = Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
         self.empty_at = self.empty_at.max(now) + sending_time;
-        let waited = if link.is_policed { Duration::ZERO } else { self.empty_at - now };
-        Some(waited.saturating_add(link.delay))
+        Some(if link.is_policed { Duration::ZERO } else { self.empty_at - now })
     }
 }
 
@@ -117,9 +170,36 @@ mod tests {
             .with_queue(Duration::from_millis(250))
             .with_delay(Duration::from_millis(7));
         let mut queue = Queue::default();
-        let delays = [(); 4].map(|()| queue.cross(Instant::ZERO, &link, 100));
+        let rng = &mut Rng::with_seed(1);
+        let delays = [(); 4].map(|()| queue.cross(Instant::ZERO, &link, 100, rng));
         let expected = [Some(107), Some(207), Some(307), None];
         assert_eq!(delays.map(|delay| delay.map(|it| it.as_millis())), expected);
+    }
+
+    /// The arrivals of datagrams that are sent every 10 ms, in milliseconds.
+    fn arrivals(link: Link, count: u64) -> Vec<u64> {
+        let mut queue = Queue::default();
+        let rng = &mut Rng::with_seed(1);
+        let arrival = |number| {
+            let now = Instant::from_micros(number * 10_000);
+            (now + queue.cross(now, &link, 100, rng).unwrap()).as_micros() / 1_000
+        };
+        (0..count).map(arrival).collect()
+    }
+
+    #[test]
+    fn datagrams_wait_for_the_next_burst() {
+        let link =
+            Link::UNLIMITED.with_bursts(Duration::from_millis(15), Duration::from_millis(25));
+        assert_eq!(arrivals(link, 8), [25, 25, 25, 30, 65, 65, 65, 70]);
+    }
+
+    #[test]
+    fn jitter_keeps_datagrams_in_order() {
+        let arrivals = arrivals(Link::UNLIMITED.with_jitter(Duration::from_millis(100)), 200);
+        assert!(arrivals.is_sorted());
+        let longest = (0..).zip(arrivals).map(|(number, at)| at - number * 10).max();
+        assert!((90..100).contains(&longest.unwrap()));
     }
 
     #[test]

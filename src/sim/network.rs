@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
+use fastrand::Rng;
+
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::sim::draws::{Draws, Purpose};
@@ -235,6 +237,8 @@ pub(super) struct Network {
     sent: u64,
     /// The queues for [`Faults::bytes_per_second`], by sender and receiver.
     queues: BTreeMap<(PeerAddr, PeerAddr), Queue>,
+    /// Only links with jitter draw from it.
+    jitter: Rng,
 }
 
 impl Network {
@@ -252,6 +256,7 @@ impl Network {
             flying: BTreeMap::new(),
             sent: 0,
             queues: BTreeMap::new(),
+            jitter: Rng::with_seed(seed),
         }
     }
 
@@ -265,7 +270,8 @@ impl Network {
         let ((now, _), (datagram, stop)) = self.flying.pop_first()?;
         let downlink = self.crossing(&datagram).and_then(|(_, to)| self.downlinks.get_mut(&to));
         let (Stop::Downlink, Some((link, queue))) = (stop, downlink) else { return Some(datagram) };
-        let delay = cross(now, link, queue, datagram.packet_size(), statistics)?;
+        let delay = queue.cross(now, link, datagram.packet_size(), &mut self.jitter);
+        let delay = counted(delay, link, statistics)?;
         self.fly(now + delay, datagram, Stop::Host);
         None
     }
@@ -286,8 +292,8 @@ impl Network {
         // A datagram takes up room on the uplink, even if it is lost later.
         let uplink = self.crossing(&datagram).and_then(|(from, _)| self.uplinks.get_mut(&from));
         if let Some((link, queue)) = uplink {
-            let size = datagram.packet_size();
-            let Some(delay) = cross(now, link, queue, size, statistics) else { return };
+            let delay = queue.cross(now, link, datagram.packet_size(), &mut self.jitter);
+            let Some(delay) = counted(delay, link, statistics) else { return };
             queued += delay;
         }
         if self.cuts.contains(&(from, to)) {
@@ -308,8 +314,8 @@ impl Network {
         if let Some(rate) = faults.bytes_per_second {
             let link = Link::UNLIMITED.with_bytes_per_second(rate);
             let queue = self.queues.entry((from, to)).or_default();
-            let size = datagram.bytes.len();
-            let Some(delay) = cross(now + queued, &link, queue, size, statistics) else { return };
+            let delay = queue.cross(now + queued, &link, datagram.bytes.len(), &mut self.jitter);
+            let Some(delay) = counted(delay, &link, statistics) else { return };
             queued += delay;
         }
         if let Some(mut rng) = draws.happens(Purpose::Replay, faults.replay) {
@@ -373,15 +379,8 @@ impl Network {
     }
 }
 
-/// Returns how long `bytes` take to cross a link, or `None` if its queue is full.
-fn cross(
-    now: Instant,
-    link: &Link,
-    queue: &mut Queue,
-    bytes: usize,
-    statistics: &mut Statistics,
-) -> Option<Duration> {
-    let delay = queue.cross(now, link, bytes);
+/// Counts the result of [`Queue::cross`], and returns it.
+fn counted(delay: Option<Duration>, link: &Link, statistics: &mut Statistics) -> Option<Duration> {
     if delay.is_none() {
         statistics.overflowed += 1;
     } else if link.bytes_per_second.is_some() {
