@@ -31,5 +31,7 @@ pub mod world;
 
 pub use keyed::config;
 pub use net::Net;
-pub use simulation::{checked_engine, checked_sim};
+pub use simulation::{
+    checked_engine, checked_sim, seeded_rng, shifted, unchecked_engine, unchecked_sim,
+};
 pub use time::{LONG, ms, secs, sized, until};

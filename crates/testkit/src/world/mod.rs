@@ -14,8 +14,8 @@ use fastrand::Rng;
 use grapevine::internals::{Engine, Faults, Instant, Scope};
 use grapevine::{Config, Event, MemberState, PeerAddr, Value};
 
-use crate::checked_engine;
 use crate::checker::Checks;
+use crate::{checked_engine, seeded_rng, unchecked_engine};
 use reader::Reader;
 pub use verdict::{Verdict, check};
 
@@ -100,8 +100,8 @@ impl World {
     pub fn starting(seed: u64, size: usize, mut config: Config) -> World {
         config.initial.push(("service".to_owned(), Value::encode("here").unwrap()));
         let mut world = World {
-            sim: if size <= MAX_CHECKED { checked_engine(seed) } else { Engine::new(seed) },
-            rng: Rng::with_seed(seed),
+            sim: if size <= MAX_CHECKED { checked_engine(seed) } else { unchecked_engine(seed) },
+            rng: seeded_rng(seed),
             nodes: Vec::new(),
             sick: BTreeSet::new(),
             far: BTreeSet::new(),

@@ -1,9 +1,9 @@
 //! Runs a scenario with several seeds, and reports its figures.
 //!
 //! `--nocapture` shows the figures of each test. `GRAPEVINE_TEST_LONG=1` selects the full sizes and
-//! five seeds. `GRAPEVINE_TEST_SEED=7` selects a single seed.
+//! five seeds.
 
-use std::{env, thread};
+use std::thread;
 
 use crate::sized;
 
@@ -17,10 +17,9 @@ pub struct Verdict {
 /// Runs a scenario with each seed, and prints its figures. Panics if any run fails.
 #[track_caller]
 pub fn check(scenario: impl Fn(u64) -> Verdict) {
-    let only = env::var("GRAPEVINE_TEST_SEED").map(|seed| seed.parse().expect("a number"));
     let test = thread::current();
     let mut failed = Vec::new();
-    for seed in only.map_or(1..=sized(1, 5), |seed| seed..=seed) {
+    for seed in 1..=sized(1, 5) {
         let Verdict { passed, seen } = scenario(seed);
         let result = if passed { "ok" } else { "FAILED" };
         println!("{}, seed {seed}: {result}; {seen}", test.name().unwrap_or_default());

@@ -1,6 +1,6 @@
 //! The number of cases and the seed of property tests.
 
-use grapevine_testkit::sized;
+use grapevine_testkit::{shifted, sized};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -15,7 +15,7 @@ pub fn cases(cases: u32) -> ProptestConfig {
         config.cases = sized(cases / 10, cases);
     }
     if std::env::var_os("PROPTEST_RNG_SEED").is_none() {
-        config.rng_seed = RngSeed::Fixed(1);
+        config.rng_seed = RngSeed::Fixed(shifted(1));
     }
     config
 }

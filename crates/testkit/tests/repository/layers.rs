@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 /// Returns the code in a file or directory, without comments and tests.
-fn code(path: &Path) -> String {
+pub fn code(path: &Path) -> String {
     if path.file_stem().is_some_and(|name| name == "tests") {
         return String::new();
     }

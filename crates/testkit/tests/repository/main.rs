@@ -7,6 +7,7 @@ mod deadlines;
 mod guarantees;
 mod layers;
 mod recipes;
+mod seeds;
 mod tutorial;
 
 /// The top directory of the repository.

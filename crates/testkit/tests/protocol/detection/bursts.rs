@@ -6,7 +6,7 @@ use fastrand::Rng;
 use grapevine::sim::{Link, Sim};
 use grapevine::{Node, SharedKeys};
 use grapevine_testkit::nodes::{addr, at, cluster, is_whole, live_peers, round_trip};
-use grapevine_testkit::{ms, secs, sized};
+use grapevine_testkit::{ms, secs, seeded_rng, sized, unchecked_sim};
 
 /// A LAN, and a site behind one slow link. The site's members come last.
 struct Deployment {
@@ -81,8 +81,8 @@ fn detection_time(sim: &Sim, nodes: &mut Vec<Node>, index: usize) -> Duration {
 /// number of members, and the bytes per second that they share.
 fn seeds_with_failures<const N: usize>(seeds: u64, sites: [(u8, u64); N]) -> Vec<u64> {
     let has_failure = |seed: &u64| {
-        let sim = Sim::new(*seed);
-        let rng = &mut Rng::with_seed(*seed);
+        let sim = unchecked_sim(*seed);
+        let rng = &mut seeded_rng(*seed);
         let (in_site, rate) = pick(rng, sites);
         let nodes = Deployment::random(in_site, rate, rng).start(&sim);
         for _ in 0..sized(1, 2) {
@@ -114,11 +114,11 @@ fn burst_on_a_tiny_or_shared_link_rarely_convicts_anyone() {
 #[test]
 fn burst_delays_detection_only_briefly_and_only_between_remote_members() {
     for (distance, pause, limit) in [(1, 0, 3), (30, 0, 5), (30, 8, 3)] {
-        let sim = Sim::new(1);
+        let sim = unchecked_sim(1);
         sim.set_faults(round_trip(ms(distance)));
         let mut nodes = cluster(&sim, 6);
         sim.run_for(secs(30));
-        write_burst(&nodes, &mut Rng::with_seed(1));
+        write_burst(&nodes, &mut seeded_rng(1));
         sim.run_for(secs(pause) + ms(100));
         let time = detection_time(&sim, &mut nodes, 3);
         assert!(time < secs(limit), "{time:?} at {distance} ms, {pause} s after the burst");

@@ -3,10 +3,10 @@
 use std::ops::RangeInclusive;
 
 use grapevine::MemberState;
-use grapevine::sim::{Faults, Sim};
+use grapevine::sim::Faults;
 use grapevine_testkit::nodes::{cluster, is_whole};
 use grapevine_testkit::world::{Verdict, World, check, lan, lossy, on, shown};
-use grapevine_testkit::{ms, sized};
+use grapevine_testkit::{ms, sized, unchecked_sim};
 
 #[test]
 #[ignore = "slow"]
@@ -25,7 +25,7 @@ fn crash_in_a_small_cluster_is_known_within_3_s() {
 #[ignore = "slow"]
 fn crash_in_a_busy_distant_cluster_is_known_within_4_s() {
     for seed in 1..=sized(3, 20) {
-        let sim = Sim::new(seed);
+        let sim = unchecked_sim(seed);
         sim.set_faults(Faults::NONE.with_delay(ms(50)..ms(51)));
         let mut nodes = cluster(&sim, 12);
         for round in 0..140 {

@@ -1,8 +1,9 @@
 //! Failure detection follows the round trip of the network, and forgets delays that have ended.
 
 use grapevine::internals::{Engine, Faults};
-use grapevine::sim::{Link, Sim};
+use grapevine::sim::Link;
 use grapevine_testkit::nodes::{addr, cluster, member};
+use grapevine_testkit::unchecked_sim;
 use grapevine_testkit::world::{Verdict, World, check, distant, lan, on, secs};
 
 #[test]
@@ -42,7 +43,7 @@ fn quiet_cluster_on_a_slow_network_has_no_wrong_failures_and_little_more_traffic
 #[test]
 fn newcomer_hears_out_a_distant_member_that_the_others_cannot_reach() {
     for tenths in 15..55 {
-        let sim = Sim::new(tenths);
+        let sim = unchecked_sim(tenths);
         let satellite = Link::UNLIMITED.with_delay(secs(0.75));
         sim.set_links(addr(2).into(), satellite, satellite);
         let nodes = cluster(&sim, 3);

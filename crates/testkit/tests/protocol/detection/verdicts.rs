@@ -1,9 +1,8 @@
 //! Telling a member that it was reported as failed.
 
-use grapevine::sim::Sim;
 use grapevine::{EventFilter, EventKind, Node, PeerAddr, Subscription};
 use grapevine_testkit::nodes::{cluster, each_seed};
-use grapevine_testkit::secs;
+use grapevine_testkit::{secs, unchecked_sim};
 
 #[test]
 fn member_is_told_during_and_after_a_one_way_cut() {
@@ -28,7 +27,7 @@ fn member_is_told_during_and_after_a_one_way_cut() {
 
 #[test]
 fn partition_causes_a_few_events_rather_than_one_for_each_peer() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let nodes = cluster(sim, 40);
     let events: Vec<_> = nodes.iter().map(verdicts).collect();
     sim.cut(&addresses(&nodes[..20]), &addresses(&nodes[20..]));

@@ -11,7 +11,7 @@ use example::{Jobs, TICK, VOTE_TTL, WAIT, Worker};
 use grapevine::sim::{Faults, Sim};
 use grapevine::{Node, PeerAddr};
 use grapevine_testkit::nodes::{addr, at};
-use grapevine_testkit::{ms, secs, sized};
+use grapevine_testkit::{ms, secs, seeded_rng, sized, unchecked_sim};
 
 /// The running jobs, and how many more ticks each of them needs to stop.
 type Running = BTreeMap<String, u8>;
@@ -88,8 +88,9 @@ fn each_cluster(scenario: impl Fn(&mut Cluster, [u8; 5])) {
     for seed in 1..=sized(1, 50) {
         println!("seed {seed}");
         let jobs = (0..200).map(|job| format!("queue/{job}")).chain(["scheduler".into()]).collect();
-        let rng = fastrand::Rng::with_seed(seed);
-        let mut cluster = Cluster { sim: Sim::new(seed), rng, jobs, processes: BTreeMap::new() };
+        let rng = seeded_rng(seed);
+        let mut cluster =
+            Cluster { sim: unchecked_sim(seed), rng, jobs, processes: BTreeMap::new() };
         let mut workers = [0, 1, 2, 3, 4];
         cluster.rng.shuffle(&mut workers);
         for number in workers {

@@ -11,7 +11,7 @@ use example::{TICK, Usage};
 use grapevine::sim::Sim;
 use grapevine::{Node, SharedKeys};
 use grapevine_testkit::nodes::at;
-use grapevine_testkit::{ms, secs, sized};
+use grapevine_testkit::{ms, secs, seeded_rng, sized, unchecked_sim};
 
 const REQUESTS_PER_TICK: u64 = 10;
 const HOUR: u64 = 3_600;
@@ -73,8 +73,8 @@ fn each_cluster(limit: u64, window_secs: u64, scenario: impl Fn(&mut Cluster)) {
     for seed in 1..=sized(2, 50) {
         println!("seed {seed}");
         let mut cluster = Cluster {
-            sim: Sim::new(seed),
-            rng: fastrand::Rng::with_seed(seed),
+            sim: unchecked_sim(seed),
+            rng: seeded_rng(seed),
             limit,
             window_secs,
             members: Vec::new(),

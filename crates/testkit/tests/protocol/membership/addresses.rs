@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use grapevine::internals::{Engine, START_MS};
+use grapevine::internals::START_MS;
 use grapevine::{Config, Error, Event, MemberState, Node, PeerAddr, Refusal};
 use grapevine_testkit::forge::{Forger, peer, record};
-use grapevine_testkit::{Net, config, secs, with};
+use grapevine_testkit::{Net, config, secs, unchecked_engine, with};
 
 /// When one of the two stops, all nodes agree again.
 #[test]
@@ -35,7 +35,7 @@ fn two_nodes_with_one_address_and_generation_are_reported() {
     let mut unnoticed = 0;
     for seed in 0..SEEDS {
         // The checker tells processes apart by their address and generation.
-        let mut sim = Engine::new(seed);
+        let mut sim = unchecked_engine(seed);
         let seeds = vec![sim.start(Config::default()).unwrap().to_string()];
         let twins =
             ["10.1.0.1:9000", "10.1.0.2:9000"].map(|addr| addr.parse::<SocketAddr>().unwrap());

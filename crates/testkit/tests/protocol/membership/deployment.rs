@@ -8,7 +8,7 @@ use grapevine::{
     PeerAddr, Update, Value,
 };
 use grapevine_testkit::nodes::{MINUTE, each_seed, live_peers};
-use grapevine_testkit::{checked_sim, ms, secs, sized};
+use grapevine_testkit::{checked_sim, ms, secs, sized, unchecked_sim};
 
 /// A network with this loss and a delay of 5 to 25 ms.
 fn network(loss: f64) -> Faults {
@@ -179,7 +179,7 @@ fn join_waits_for_the_whole_list_of_members() {
 fn join_waits_for_entries_that_are_on_their_way() {
     for seed in 1..=sized(3, 100) {
         // The map is too large for the invariant checker.
-        let sim = &Sim::new(seed);
+        let sim = &unchecked_sim(seed);
         sim.set_faults(network(0.0));
         let nodes = cluster(sim, "web", 2, |builder| builder);
         sim.cut(&[nodes[0].addr()], &[nodes[1].addr()]);
@@ -418,7 +418,7 @@ fn seed_starts_the_cluster_although_its_first_visitor_is_gone() {
 #[test]
 fn maps_of_crashed_members_wait_until_a_slow_join_is_over() {
     for size in [500, 10_000] {
-        let sim = &Sim::new(1);
+        let sim = &unchecked_sim(1);
         let mut nodes = cluster(sim, "web", 8, |builder| builder);
         let keys = 200_000 / size;
         for node in &nodes {
@@ -440,7 +440,7 @@ fn maps_of_crashed_members_wait_until_a_slow_join_is_over() {
 #[test]
 fn join_waits_for_a_member_that_was_briefly_out_of_reach() {
     for seed in 1..=sized(4, 40) {
-        let sim = &Sim::new(seed);
+        let sim = &unchecked_sim(seed);
         let nodes = cluster(sim, "web", 4, |builder| builder);
         for (number, node) in nodes.iter().cycle().take(16).enumerate() {
             node.set(&format!("large/{number}"), &"x".repeat(50_000)).unwrap();

@@ -5,12 +5,13 @@ use std::time::Duration;
 use grapevine::Config;
 use grapevine::internals::Faults;
 use grapevine_testkit::torture::{FaultKind, Plan, Torture, shrink, torture};
-use grapevine_testkit::{checked_engine, sized};
+use grapevine_testkit::{checked_engine, shifted, sized};
 
 const SHORT: Duration = Duration::from_secs(60);
 
 fn recorded(seed: u64) -> (String, u64) {
-    let mut run = Torture::new(Plan::of_kinds(seed, sized(3, 6), SHORT, FaultKind::honest()));
+    let mut run =
+        Torture::new(Plan::of_kinds(shifted(seed), sized(3, 6), SHORT, FaultKind::honest()));
     run.record = true;
     let outcome = torture(&run).unwrap();
     (outcome.record, outcome.trace_hash)
@@ -29,7 +30,7 @@ fn the_same_seed_gives_the_same_trace() {
 
 #[test]
 fn removing_a_fault_does_not_change_the_others() {
-    for seed in 0..20 {
+    for seed in (0..20).map(shifted) {
         let all = Plan::of_kinds(seed, 8, SHORT, FaultKind::honest());
         for kind in FaultKind::honest() {
             let others = FaultKind::honest().filter(|other| *other != kind);

@@ -4,14 +4,14 @@ use std::ops::Range;
 use std::time::Duration;
 
 use grapevine::internals::Statistics;
-use grapevine_testkit::sized;
 use grapevine_testkit::torture::{Coverage, FaultKind, Plan, Torture, torture};
+use grapevine_testkit::{shifted, sized};
 
 /// Runs these seeds, and returns what occurred in all of them together.
 fn run(seeds: Range<u64>, torture_of: impl Fn(u64) -> Torture) -> (Coverage, Statistics) {
     let mut coverage = Coverage::default();
     let mut statistics = Statistics::default();
-    for seed in seeds {
+    for seed in seeds.map(shifted) {
         let outcome = torture(&torture_of(seed)).unwrap();
         assert!(outcome.violations.is_empty(), "seed {seed}: {}", outcome.violations[0]);
         coverage.add(&outcome.coverage);
@@ -43,7 +43,7 @@ fn guarantees_hold_with_all_faults_at_once() {
 #[test]
 #[ignore = "slow"]
 fn members_do_not_promise_each_other_a_value() {
-    run(1_264..1_265, |seed| Torture::new(Plan::random(seed, 5, Duration::from_secs(300))));
+    run(0..1, |_| Torture::new(Plan::random(1_264, 5, Duration::from_secs(300))));
 }
 
 /// For a third of the time, a member sends forged data, besides other faults.

@@ -1,10 +1,9 @@
 //! The heap that a node needs for its peers and their entries.
 
-use fastrand::Rng;
 use grapevine::internals::{Core, Instant, Members, Output, OwnMap, START_MS};
 use grapevine::{Config, Value};
 use grapevine_testkit::forge::peer;
-use grapevine_testkit::with;
+use grapevine_testkit::{seeded_rng, with};
 
 const PEERS: usize = 100;
 
@@ -80,7 +79,7 @@ fn entry_of_29_bytes_takes_160() {
 #[test]
 fn map_stays_compact_under_random_overwrites() {
     const KEYS: usize = 5_000;
-    let mut rng = Rng::with_seed(1);
+    let mut rng = seeded_rng(1);
     let mut own = OwnMap::new(1);
     let counted = allocation_counter::measure(|| {
         for _ in 0..10 * KEYS {

@@ -2,14 +2,14 @@
 
 use grapevine::internals::{KEPT_DELETIONS, KEPT_EXPIRIES};
 use grapevine::{Delivery, SetOptions, Subscription, Topic};
-use grapevine_testkit::ms;
 use grapevine_testkit::nodes::round_trip;
+use grapevine_testkit::{ms, unchecked_sim};
 
 use super::*;
 
 #[test]
 fn watches_share_the_values_of_the_table() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let members = cluster(sim, 1);
     import(&members[0], 80, 50_000);
     let memory = allocation_counter::measure(|| {
@@ -24,7 +24,7 @@ fn watches_share_the_values_of_the_table() {
 #[test]
 #[ignore = "slow"]
 fn change_of_a_shared_key_among_100_members_costs_at_most_200_kb() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let members = cluster(sim, 100);
     let nodes = nodes_of(&members);
     // From the first shared key on, each heartbeat is nine bytes longer.
@@ -58,7 +58,7 @@ fn change_of_a_shared_key_among_100_members_costs_at_most_200_kb() {
 #[test]
 #[ignore = "slow"]
 fn join_with_10_000_keys_costs_at_most_2_mb() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let mut members = cluster(sim, 10);
     let start = sim.elapsed();
     let bytes = traffic(sim, &nodes_of(&members), || {
@@ -84,7 +84,7 @@ fn join_with_10_000_keys_costs_at_most_2_mb() {
 #[test]
 #[ignore = "slow"]
 fn confirming_a_write_is_quick_in_a_busy_table_that_is_full_of_tombstones() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let mut members = cluster(sim, 2);
     let delete = |member: &Member, prefix: &str, count| set_and_delete(member, prefix, count, None);
     delete(&members[0], "old", KEPT_DELETIONS);
@@ -101,7 +101,7 @@ fn confirming_a_write_is_quick_in_a_busy_table_that_is_full_of_tombstones() {
 
 #[test]
 fn host_that_has_missed_an_import_catches_up_in_a_few_round_trips() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let first = Member::join(sim, builder(0));
     import(&first, 1_000, 1);
     let host = || builder(1).data_dir("data");
@@ -115,7 +115,7 @@ fn host_that_has_missed_an_import_catches_up_in_a_few_round_trips() {
 
 #[test]
 fn outage_and_crash_resend_no_values() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let members = cluster(sim, 6);
     import(&members[5], 20, 60_000);
     sim.run_for(TIMEOUT);
@@ -137,7 +137,7 @@ fn outage_and_crash_resend_no_values() {
 #[ignore = "slow"]
 fn join_beside_20_writers_of_a_shared_key_is_as_fast_as_beside_ordinary_writes() {
     let time_to_join = |write: fn(&Member, &str)| {
-        let sim = &Sim::new(1);
+        let sim = &unchecked_sim(1);
         let members = cluster(sim, 20);
         sim.set_faults(round_trip(ms(2)));
         let mut newcomers = Vec::new();
@@ -165,7 +165,7 @@ fn join_beside_20_writers_of_a_shared_key_is_as_fast_as_beside_ordinary_writes()
 #[test]
 #[ignore = "slow"]
 fn heap_for_4_mb_of_large_values_stays_flat_through_rollouts() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let mut members = Vec::new();
     let mut heap = 0;
     let mut per_member = Vec::new();
@@ -193,7 +193,7 @@ fn heap_for_4_mb_of_large_values_stays_flat_through_rollouts() {
 
 #[test]
 fn node_that_uses_neither_shared_keys_nor_topics_writes_nothing() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let nodes = start_all(sim, 6, builder);
     let initial_version = version(&nodes[5]);
     let users = [Member::new(nodes[0].clone()), Member::new(nodes[1].clone())];
@@ -215,7 +215,7 @@ fn node_that_uses_neither_shared_keys_nor_topics_writes_nothing() {
 #[test]
 #[ignore = "slow"]
 fn memory_stays_flat_while_shared_keys_come_and_go() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let members = cluster(sim, 2);
     let watch = members[0].shared.watch("");
     let mut number = 0;
@@ -250,7 +250,7 @@ fn long_form_of_memory_at_100_messages_a_second_for_an_hour() {
 #[test]
 #[ignore = "slow"]
 fn message_arrives_as_fast_as_a_set_among_100_members() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let nodes = start_all(sim, 100, builder);
     let topics: Vec<Topic> = nodes.iter().map(|it| Topic::new(it, "topic").unwrap()).collect();
     let subscriptions: Vec<_> = topics.iter().map(Topic::subscribe).collect();
@@ -305,7 +305,7 @@ fn count_messages(subscription: &Subscription<Delivery>) -> usize {
 
 /// Publishes 100 messages a second for twice this time, with the default grace period of an hour.
 fn publish_steadily(half: Duration) {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let nodes = start_all(sim, 3, |number| at(number).seed(addr(0)));
     let topic = Topic::new(&nodes[0], "topic").unwrap();
     let subscription = Topic::new(&nodes[1], "topic").unwrap().subscribe();

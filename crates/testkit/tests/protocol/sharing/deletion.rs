@@ -2,7 +2,7 @@
 
 use grapevine::SetOptions;
 use grapevine::internals::{KEPT_DELETIONS, KEPT_EXPIRIES, MAX_RANKED};
-use grapevine_testkit::ms;
+use grapevine_testkit::{ms, unchecked_sim};
 
 use super::*;
 
@@ -189,7 +189,7 @@ fn members_agree_and_can_delete_after_concurrent_writes_beyond_the_limit() {
 #[test]
 #[ignore = "slow"]
 fn burst_of_deletions_does_not_push_out_tombstones_before_they_have_spread() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let members = small_cluster(sim);
     import(&members[0], 25, 3);
     settle(sim, &members, 25);
@@ -205,7 +205,7 @@ fn burst_of_deletions_does_not_push_out_tombstones_before_they_have_spread() {
 #[test]
 #[ignore = "slow"]
 fn keys_that_expire_do_not_push_out_the_tombstones_of_settings() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let members = cluster(sim, 2);
     import(&members[0], 2, 3);
     settle(sim, &members, 2);
@@ -227,7 +227,7 @@ fn keys_that_expire_do_not_push_out_the_tombstones_of_settings() {
 
 #[test]
 fn tombstone_lasts_as_long_as_the_ttl_that_it_hides() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let members = cluster(sim, 2);
     for key in ["deleted", "shortened"] {
         members[0].shared.set_with(key, "old", SetOptions::new().ttl(secs(600))).unwrap();
@@ -245,7 +245,7 @@ fn tombstone_lasts_as_long_as_the_ttl_that_it_hides() {
 
 #[test]
 fn write_keeps_hiding_a_setting_that_its_writer_never_saw() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let members = cluster(sim, 3);
     sim.isolate(members[0].node.addr());
     members[1].shared.set("key", "old").unwrap();
@@ -261,7 +261,7 @@ fn write_keeps_hiding_a_setting_that_its_writer_never_saw() {
 
 #[test]
 fn members_keep_the_same_tombstones_whatever_their_clocks_say() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let first = Member::join(sim, builder(0));
     let hosts = |wall_ms: [i64; 2]| {
         [1, 2].map(|number| {
@@ -286,7 +286,7 @@ fn members_keep_the_same_tombstones_whatever_their_clocks_say() {
 #[test]
 #[ignore = "slow"]
 fn keys_with_long_ttls_can_always_be_deleted() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let mut members = cluster(sim, 1);
     let month = secs(30 * 86_400);
     set_and_delete(&members[0], "setting", 1, None);

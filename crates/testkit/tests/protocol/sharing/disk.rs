@@ -7,7 +7,7 @@ use grapevine::keyring::{Encryption, Keyring, SecretKey};
 use grapevine::sim::{DiskFaults, Sim};
 use grapevine::{Builder, Error, SetOptions, SharedWrite};
 use grapevine_testkit::nodes::{addr, at, start_all};
-use grapevine_testkit::{ms, secs, sized};
+use grapevine_testkit::{ms, secs, sized, unchecked_sim};
 
 use super::{Member, TIMEOUT, assert_all_read, converge, each_seed, value_of_size};
 
@@ -102,7 +102,7 @@ fn later_boot_cannot_cut_short_a_ttl_that_has_survived_a_power_cut() {
 
 #[test]
 fn files_shrink_once_keys_are_long_gone() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let member = alone(sim);
     super::set_and_delete(&member, "job", 5_000, Some(secs(5)));
     sim.run_for(secs(70));
@@ -111,7 +111,7 @@ fn files_shrink_once_keys_are_long_gone() {
 
 #[test]
 fn step_long_after_the_start_shortens_no_ttl() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     set_with_ttl(&alone(sim), "silence", DAY);
     let member = alone(sim);
     sim.run_for(HOUR);
@@ -122,7 +122,7 @@ fn step_long_after_the_start_shortens_no_ttl() {
 
 #[test]
 fn loop_of_confirmed_writes_keeps_up_with_the_disk() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let members = cluster(sim, 3);
     let start = sim.elapsed();
     for number in 0..300 {
@@ -272,7 +272,7 @@ fn deleted_snapshot_is_replaced_by_the_next_save() {
 #[test]
 #[ignore = "slow"]
 fn value_does_not_outlive_its_dropped_tombstone_on_disk() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let member = alone(sim);
     for number in 0..60 {
         member.shared.set(&format!("ballast/{number}"), value_of_size(64_000)).unwrap();
@@ -308,7 +308,7 @@ fn nothing_is_written_while_nothing_changes() {
 
 #[test]
 fn small_writes_to_a_large_table_cause_little_io() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let Member { node, shared } = alone(sim);
     for number in 0..sized(30, 250) {
         shared.set(&format!("large/{number}"), value_of_size(64_000)).unwrap();

@@ -4,8 +4,8 @@
 
 use grapevine::sim::{Faults, Link, Scope};
 use grapevine::{Config, Delivery, SetOptions, Subscription, Topic};
-use grapevine_testkit::ms;
 use grapevine_testkit::nodes::round_trip;
+use grapevine_testkit::{ms, unchecked_sim};
 
 use super::*;
 
@@ -64,7 +64,7 @@ fn failures(members: &[Member]) -> u64 {
 #[test]
 fn import_ends_in_a_time_that_fits_the_link() {
     for writer in [0, 5] {
-        let sim = Sim::new(1);
+        let sim = unchecked_sim(1);
         let members = mixed_cluster(&sim, 5, 1);
         import(&members[writer], 1_000, 200);
         let has_all = |member: &Member| member.node.stats().shared_keys == 1_000;
@@ -77,7 +77,7 @@ fn import_ends_in_a_time_that_fits_the_link() {
 
 #[test]
 fn newcomer_that_has_the_table_leaves_a_slow_newcomer_alone() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let members = cluster(&sim, 2);
     import(&members[0], 10_000, 100);
     let start = |number| sim.start(Node::builder().bind(addr(number)).seed(addr(0))).unwrap();
@@ -96,7 +96,7 @@ fn newcomer_that_has_the_table_leaves_a_slow_newcomer_alone() {
 /// The bytes that a slow member receives to catch up, after it has missed 160 writes that are
 /// spread over a table with this many keys.
 fn cost_of_catching_up(keys: usize, key_bytes: usize, max_datagram: usize) -> u64 {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     put_behind_modem(&sim, 1, ms(50));
     let mut config = Config::default();
     config.max_datagram = max_datagram;
@@ -133,7 +133,7 @@ fn member_catches_up_on_the_longest_keys_in_the_smallest_datagrams() {
 
 #[test]
 fn messages_that_fill_a_quarter_of_the_link_all_arrive_despite_an_outage() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let members = mixed_cluster(&sim, 5, 1);
     let messages = news(&members[5]).subscribe();
     let topic = news(&members[0]);
@@ -149,7 +149,7 @@ fn messages_that_fill_a_quarter_of_the_link_all_arrive_despite_an_outage() {
 #[test]
 #[ignore = "slow"]
 fn overloaded_member_gets_what_fits_and_keeps_the_publishers_lease() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let members = mixed_cluster(&sim, 2, 1);
     let publisher = &members[0].node;
     let slow = &members[2].node;
@@ -167,7 +167,7 @@ fn overloaded_member_gets_what_fits_and_keeps_the_publishers_lease() {
 
 /// Whether a lease outlasts its owner's large values and messages, with three members behind modems.
 fn does_slow_publisher_keep_its_lease(seed: u64) -> bool {
-    let sim = Sim::new(seed);
+    let sim = unchecked_sim(seed);
     for number in 2..5 {
         put_behind_modem(&sim, number, ms(800));
         sim.add_faults(Scope::Node(addr(number).into()), Faults::NONE.with_loss(0.03));
@@ -201,7 +201,7 @@ fn lease_outlasts_large_values_on_an_overloaded_uplink() {
 #[test]
 #[ignore = "slow"]
 fn distant_publisher_that_fills_a_quarter_of_its_link_keeps_its_lease_and_loses_nothing() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     put_behind_modem(&sim, 5, ms(1_500));
     let members = cluster(&sim, 6);
     let publisher = &members[5].node;
@@ -221,7 +221,7 @@ fn distant_publisher_that_fills_a_quarter_of_its_link_keeps_its_lease_and_loses_
 #[test]
 fn messages_do_not_wait_for_a_slow_publishers_large_values() {
     for size in [100, 2_000] {
-        let sim = Sim::new(1);
+        let sim = unchecked_sim(1);
         let members = mixed_cluster(&sim, 5, 1);
         let subscriptions: Vec<_> = members.iter().map(|it| news(it).subscribe()).collect();
         for number in 0..20 {
@@ -238,7 +238,7 @@ fn messages_do_not_wait_for_a_slow_publishers_large_values() {
 
 #[test]
 fn member_that_was_slow_for_a_while_serves_everyone_at_once_again() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let members = mixed_cluster(&sim, 10, 1);
     let is_spread_within = |version: u8, limit| {
         let key = format!("large/{version}");
@@ -267,7 +267,7 @@ fn cluster_with_a_shop(sim: &Sim) -> Vec<Member> {
 #[ignore = "slow"]
 fn import_does_not_cross_a_shared_link_for_each_reader() {
     for writer in [0, 8] {
-        let sim = Sim::new(1);
+        let sim = unchecked_sim(1);
         put_behind_modem(&sim, 5, ms(50));
         for number in 6..9 {
             sim.engine().share_links(addr(number).into(), addr(5).into());
@@ -286,7 +286,7 @@ fn import_does_not_cross_a_shared_link_for_each_reader() {
 #[test]
 fn large_values_do_not_cross_a_shared_link_for_each_reader() {
     for writer in [0, 10] {
-        let sim = Sim::new(1);
+        let sim = unchecked_sim(1);
         let members = cluster_with_a_shop(&sim);
         for number in 0..10 {
             members[writer].node.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
@@ -302,7 +302,7 @@ fn large_values_do_not_cross_a_shared_link_for_each_reader() {
 #[ignore = "slow"]
 fn messages_do_not_cross_a_shared_link_for_each_subscriber() {
     for (publisher, per_second) in [(0, 80), (10, 40)] {
-        let sim = Sim::new(1);
+        let sim = unchecked_sim(1);
         let members = cluster_with_a_shop(&sim);
         let subscriptions: Vec<_> = members.iter().map(|it| news(it).subscribe()).collect();
         let count = publish_for(&sim, &news(&members[publisher]), per_second, secs(100));
@@ -318,7 +318,7 @@ fn messages_do_not_cross_a_shared_link_for_each_subscriber() {
 #[ignore = "slow"]
 fn members_that_a_slow_publisher_turns_away_get_its_messages() {
     for seed in 1..=4 {
-        let sim = Sim::new(seed);
+        let sim = unchecked_sim(seed);
         for number in 8..16 {
             put_behind_modem(&sim, number, ms(300));
         }
@@ -338,7 +338,7 @@ fn members_that_a_slow_publisher_turns_away_get_its_messages() {
 
 #[test]
 fn slow_members_bulk_write_does_not_hold_back_writers_on_the_lan() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let members = mixed_cluster(&sim, 5, 1);
     for number in 0..20 {
         members[5].node.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
@@ -356,7 +356,7 @@ fn slow_members_bulk_write_does_not_hold_back_writers_on_the_lan() {
 fn last_messages_of_a_distant_publisher_reach_everyone_after_its_leave() {
     // With about one seed in four, a fetch stalls for long enough to cause a notice.
     for seed in [1, 4, 6, 7] {
-        let sim = Sim::new(seed);
+        let sim = unchecked_sim(seed);
         put_behind_modem(&sim, 16, ms(1_500));
         let members = cluster(&sim, 17);
         let subscriptions: Vec<_> = members.iter().map(|it| news(it).subscribe()).collect();
@@ -373,7 +373,7 @@ fn last_messages_of_a_distant_publisher_reach_everyone_after_its_leave() {
 
 #[test]
 fn large_value_that_a_slow_member_keeps_rewriting_arrives() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     put_behind_modem(&sim, 10, ms(600));
     let members = cluster(&sim, 11);
     let writer = &members[10].node;
@@ -390,7 +390,7 @@ fn large_value_that_a_slow_member_keeps_rewriting_arrives() {
 
 #[test]
 fn large_lease_does_not_wait_for_other_large_values() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     put_behind_modem(&sim, 10, ms(600));
     let members = cluster(&sim, 11);
     let writer = &members[10].node;
@@ -411,7 +411,7 @@ fn large_lease_does_not_wait_for_other_large_values() {
 #[test]
 fn large_message_that_is_still_arriving_after_a_leave_is_not_missed() {
     // With about one seed in three, a fetch stalls for long enough to cause a notice.
-    let sim = Sim::new(3);
+    let sim = unchecked_sim(3);
     let members = mixed_cluster(&sim, 8, 1);
     let messages = news(&members[8]).subscribe();
     for member in &members[1..7] {
@@ -424,7 +424,7 @@ fn large_message_that_is_still_arriving_after_a_leave_is_not_missed() {
 
 #[test]
 fn large_messages_keep_arriving_when_they_do_not_all_fit() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let members = mixed_cluster(&sim, 2, 1);
     let messages = news(&members[2]).subscribe();
     let topic = news(&members[0]);
@@ -444,7 +444,7 @@ fn large_messages_keep_arriving_when_they_do_not_all_fit() {
 #[test]
 #[ignore = "slow"]
 fn many_subscribers_share_a_distant_publishers_uplink() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let link = Link::UNLIMITED.with_queue(ms(500)).with_delay(ms(750));
     sim.set_links(addr(17).into(), link.with_bytes_per_second(2 * RATE), link);
     let members = cluster(&sim, 18);
@@ -459,7 +459,7 @@ fn many_subscribers_share_a_distant_publishers_uplink() {
 #[test]
 fn shared_leases_are_renewed_during_an_import() {
     for (writer, reader, count, size) in [(0, 5, 50, 200), (5, 0, 50, 20), (5, 0, 50, 300)] {
-        let sim = Sim::new(1);
+        let sim = unchecked_sim(1);
         let members = mixed_cluster(&sim, 5, 1);
         let leases: Vec<String> = (0..count).map(|number| format!("lease/{number}")).collect();
         for round in 0..7 {
@@ -479,7 +479,7 @@ fn shared_leases_are_renewed_during_an_import() {
 
 #[test]
 fn shared_lease_is_renewed_during_an_import_of_large_values() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     put_behind_modem(&sim, 4, ms(300));
     let members = cluster(&sim, 5);
     for second in 0..100 {
@@ -498,7 +498,7 @@ fn shared_lease_is_renewed_during_an_import_of_large_values() {
 #[test]
 fn flag_does_not_wait_for_an_import() {
     for (writer, reader) in [(0, 5), (5, 0)] {
-        let sim = Sim::new(1);
+        let sim = unchecked_sim(1);
         let members = mixed_cluster(&sim, 5, 1);
         import(&members[writer], 4_000, 200);
         sim.run_for(secs(10));
@@ -510,7 +510,7 @@ fn flag_does_not_wait_for_an_import() {
 
 #[test]
 fn members_on_the_lan_share_a_slow_members_import_at_once() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     put_behind_modem(&sim, 4, secs(1));
     sim.engine().share_links(addr(5).into(), addr(4).into());
     let members = cluster(&sim, 6);
@@ -526,7 +526,7 @@ fn members_on_the_lan_share_a_slow_members_import_at_once() {
 #[test]
 fn random_loss_does_not_throttle_a_slow_link() {
     // This load is close to the limit, so about one seed in five loses some of it.
-    let sim = Sim::new(2);
+    let sim = unchecked_sim(2);
     put_behind_modem(&sim, 4, ms(300));
     let members = cluster(&sim, 5);
     sim.add_faults(Scope::Node(addr(4).into()), Faults::NONE.with_loss(0.3));
@@ -543,7 +543,7 @@ fn random_loss_does_not_throttle_a_slow_link() {
 #[test]
 #[ignore = "slow"]
 fn small_messages_that_fill_a_quarter_of_the_link_keep_up_despite_loss() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     put_behind_modem(&sim, 4, ms(100));
     let members = cluster(&sim, 5);
     sim.add_faults(Scope::Node(addr(4).into()), Faults::NONE.with_loss(0.3));
@@ -555,7 +555,7 @@ fn small_messages_that_fill_a_quarter_of_the_link_keep_up_despite_loss() {
 
 #[test]
 fn policer_is_not_flooded() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let link = Link::UNLIMITED.with_bytes_per_second(RATE).with_queue(ms(190)).with_delay(ms(20));
     sim.set_links(addr(3).into(), link.with_policer(), link.with_policer());
     let members = cluster(&sim, 4);
@@ -568,7 +568,7 @@ fn policer_is_not_flooded() {
 #[test]
 #[ignore = "slow"]
 fn slow_member_is_not_reported_while_it_imports_to_many_zones() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     for number in 1..18 {
         put_behind_modem(&sim, number, ms(50));
     }
@@ -585,7 +585,7 @@ fn slow_member_is_not_reported_while_it_imports_to_many_zones() {
 
 #[test]
 fn distant_member_gets_time_to_answer_after_lost_heartbeats() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     put_behind_modem(&sim, 7, ms(1_500));
     let members = cluster(&sim, 20);
     sim.run_for(secs(20));
@@ -600,7 +600,7 @@ fn distant_member_gets_time_to_answer_after_lost_heartbeats() {
 
 #[test]
 fn distant_newcomer_suspects_nobody() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let members = cluster(&sim, 30);
     put_behind_modem(&sim, 30, ms(1_500));
     sim.engine().record();
@@ -613,7 +613,7 @@ fn distant_newcomer_suspects_nobody() {
 
 #[test]
 fn messages_and_shared_writes_leave_at_once_beside_routine_chatter() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let members = cluster(&sim, 12);
     let messages = news(&members[11]).subscribe();
     let topic = news(&members[0]);
@@ -632,7 +632,7 @@ fn messages_and_shared_writes_leave_at_once_beside_routine_chatter() {
 
 #[test]
 fn rare_change_leaves_at_once_while_routine_ones_stay_batched() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let members = cluster(&sim, 12);
     let chatter = |rounds: std::ops::Range<u32>| {
         for round in rounds {
@@ -657,7 +657,7 @@ fn rare_change_leaves_at_once_while_routine_ones_stay_batched() {
 fn members_on_one_switch_do_not_wait_for_slow_ones() {
     // In the larger site, some members have only slow neighbors, and no direct link leads to them.
     for lan in [3, 20] {
-        let sim = Sim::new(1);
+        let sim = unchecked_sim(1);
         let members = mixed_cluster(&sim, lan, 20);
         let site = &members[..lan.into()];
         publish_for(&sim, &news(&site[0]), 20, secs(10));
@@ -678,7 +678,7 @@ fn members_on_one_switch_do_not_wait_for_slow_ones() {
 #[test]
 #[ignore = "slow"]
 fn members_of_a_large_site_among_slow_ones_are_told_to_set_a_zone() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     sim.engine().record();
     let _members = mixed_cluster(&sim, 12, 12);
     sim.run_for(secs(20));
@@ -687,7 +687,7 @@ fn members_of_a_large_site_among_slow_ones_are_told_to_set_a_zone() {
 
 #[test]
 fn join_does_not_wait_for_old_messages() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let members = cluster(&sim, 3);
     let topic = news(&members[0]);
     publish_for(&sim, &topic, 100, secs(40));
@@ -702,7 +702,7 @@ fn join_does_not_wait_for_old_messages() {
 #[test]
 #[ignore = "slow"]
 fn newcomers_that_join_together_over_slow_links_wait_for_the_whole_table() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let first = mixed_cluster(&sim, 0, 1);
     import(&first[0], 500, 500);
     let start = |number| {
@@ -723,7 +723,7 @@ fn newcomers_that_join_together_over_slow_links_wait_for_the_whole_table() {
 #[test]
 fn seeds_that_start_together_do_not_overlook_a_distant_member() {
     for round_trip in [ms(1_400), ms(2_000)] {
-        let sim = &Sim::new(1);
+        let sim = &unchecked_sim(1);
         let member = Member::join(sim, builder(0));
         member.shared.set("mode", "fast").unwrap();
         put_behind_modem(sim, 0, round_trip);
@@ -740,7 +740,7 @@ fn seeds_that_start_together_do_not_overlook_a_distant_member() {
 
 #[test]
 fn newcomers_that_are_cut_off_together_wait_for_the_whole_table() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let members = cluster(&sim, 2);
     import(&members[0], 1_000, 500);
     let newcomers = [2, 3].map(|number| {
@@ -777,7 +777,7 @@ fn cut_off_seeds(sim: &Sim, count: u8) -> (Vec<Member>, Vec<Member>) {
 #[test]
 fn seeds_that_are_cut_off_do_not_start_a_cluster_with_part_of_the_table() {
     for count in [1, 2] {
-        let sim = Sim::new(1);
+        let sim = unchecked_sim(1);
         let (_members, seeds) = cut_off_seeds(&sim, count);
         sim.heal();
         for seed in &seeds {
@@ -789,7 +789,7 @@ fn seeds_that_are_cut_off_do_not_start_a_cluster_with_part_of_the_table() {
 
 #[test]
 fn seed_with_part_of_the_table_starts_a_cluster_once_it_has_forgotten_the_old_one() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let (_members, seeds) = cut_off_seeds(&sim, 1);
     let error = seeds[0].node.wait_joined(secs(1)).unwrap_err().to_string();
     assert!(error.contains("lost touch before all shared keys had arrived"), "{error}");
@@ -798,7 +798,7 @@ fn seed_with_part_of_the_table_starts_a_cluster_once_it_has_forgotten_the_old_on
 
 #[test]
 fn shared_writes_that_overload_a_newcomers_link_do_not_hold_up_its_join() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let members = cluster(&sim, 3);
     import(&members[0], 300, 1_000);
     put_behind_modem(&sim, 3, ms(300));
@@ -834,7 +834,7 @@ fn newcomer_moves_on_from_a_slow_seed() {
 /// The seed is still joining too when the others first ask it for the table.
 #[test]
 fn newcomers_do_not_line_up_at_a_slow_seed_after_a_cold_start() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let with_disk = || builder(0).data_dir("/var/lib/shop");
     let seed = Member::join(&sim, with_disk());
     import(&seed, 500, 500);
@@ -849,7 +849,7 @@ fn newcomers_do_not_line_up_at_a_slow_seed_after_a_cold_start() {
 
 #[test]
 fn saved_keys_are_readable_while_the_join_is_still_under_way() {
-    let sim = Sim::new(1);
+    let sim = unchecked_sim(1);
     let members = cluster(&sim, 2);
     let with_disk = || builder(2).data_dir("/var/lib/shop");
     let shop = Member::join(&sim, with_disk());

@@ -6,15 +6,15 @@ use std::time::Duration;
 use grapevine::SetOptions;
 use grapevine::internals::KEPT_EXPIRIES;
 use grapevine::sim::{DiskFaults, Sim};
-use grapevine_testkit::{ms, secs, sized};
+use grapevine_testkit::{ms, secs, seeded_rng, sized, unchecked_sim};
 
 use super::disk::{alone, confirm, host};
 use super::{Member, set_and_delete, value_of_size};
 
 #[test]
 fn power_cuts_and_failed_syncs_leave_exactly_the_confirmed_keys() {
-    let sim = &Sim::new(1);
-    let mut rng = fastrand::Rng::with_seed(1);
+    let sim = &unchecked_sim(1);
+    let mut rng = seeded_rng(1);
     let mut confirmed = BTreeMap::new();
     let mut member = alone(sim);
     for round in 0..sized(60, 3_000) {
@@ -51,7 +51,7 @@ fn power_cuts_and_failed_syncs_leave_exactly_the_confirmed_keys() {
 
 #[test]
 fn ttl_counts_from_the_time_of_its_own_frame() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let member = with_log(sim, 0);
     for key in ["first", "second"] {
         sim.run_for(secs(100));
@@ -67,7 +67,7 @@ fn ttl_counts_from_the_time_of_its_own_frame() {
 fn tombstone_that_is_no_longer_kept_still_hides_the_value_on_disk() {
     // With a slow disk, the tombstone is gone before it is ever saved.
     for delay in [Duration::ZERO, secs(200)] {
-        let sim = &Sim::new(1);
+        let sim = &unchecked_sim(1);
         let member = with_log(sim, 20);
         confirm(member.shared.set_with("deleted", "old", SetOptions::new().ttl(secs(30))));
         sim.set_disk_faults("0", DiskFaults::NONE.with_delay(delay));
@@ -87,7 +87,7 @@ fn tombstone_that_is_no_longer_kept_still_hides_the_value_on_disk() {
 
 #[test]
 fn space_and_writes_stay_bounded_while_keys_come_and_go() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let Member { node, shared } = with_log(sim, 0);
     let keys = sized(6_000, 200_000);
     for number in 0..keys {
@@ -105,7 +105,7 @@ fn space_and_writes_stay_bounded_while_keys_come_and_go() {
 
 #[test]
 fn deleting_a_few_large_values_frees_their_space() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let member = with_log(sim, 20);
     for entry in member.shared.list("large/") {
         confirm(member.shared.delete(&entry.key));

@@ -2,7 +2,7 @@
 
 use grapevine::sim::{Faults, Scope};
 use grapevine::{Config, Delivery, Error, Limits, Subscription, Topic};
-use grapevine_testkit::{ms, sized, with};
+use grapevine_testkit::{ms, sized, unchecked_sim, with};
 
 use super::*;
 
@@ -32,7 +32,7 @@ fn every_subscriber_of_a_topic_receives_its_messages_and_no_others() {
 #[ignore = "slow"]
 fn messages_arrive_once_and_in_order_through_loss_and_a_partition() {
     for seed in 1..=sized(2, 20) {
-        let sim = &Sim::new(seed);
+        let sim = &unchecked_sim(seed);
         let nodes = start_all(sim, 10, builder);
         let peers: Vec<PeerAddr> = nodes.iter().map(Node::addr).collect();
         let mut readers: Vec<Reader> = nodes.iter().map(Reader::new).collect();
@@ -215,7 +215,7 @@ fn first_messages_are_not_skipped_silently_after_the_clock_stood_still() {
 #[test]
 fn suspicion_is_reported_only_soon_after_an_old_message_was_skipped() {
     for (pause, notices) in [(secs(10), 1), (secs(200), 0)] {
-        let sim = &Sim::new(1);
+        let sim = &unchecked_sim(1);
         let nodes = start_all(sim, 3, builder);
         sim.isolate(nodes[2].addr());
         sim.run_for(secs(15));
@@ -336,7 +336,7 @@ fn member_that_never_published_causes_no_notice() {
 
 #[test]
 fn member_that_has_been_quiet_for_a_month_still_counts_as_a_publisher() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let node = sim.start(Node::builder().interval(secs(300))).unwrap();
     Publisher::new(&node).publish(1);
     sim.run_for(secs(31 * 24 * 3_600));
@@ -345,7 +345,7 @@ fn member_that_has_been_quiet_for_a_month_still_counts_as_a_publisher() {
 
 #[test]
 fn publisher_sustains_1000_messages_a_second() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let nodes = start_all(sim, sized(3, 20), builder);
     sim.set_faults(Faults::NONE.with_loss(0.001).with_delay(ms(1)..ms(3)));
     let topics: Vec<Topic> = nodes.iter().map(topic).collect();
@@ -381,7 +381,7 @@ fn subscriber_is_told_when_newer_messages_have_displaced_its_own() {
 
 #[test]
 fn transfer_that_a_fault_has_held_up_is_not_overload() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let nodes = start_all(sim, 3, builder);
     sim.set_faults(Faults::NONE.with_delay(ms(10)..ms(11)));
     sim.run_for(secs(10));
@@ -405,7 +405,7 @@ fn uneventful_rollout_causes_no_notice() {
     for (messages, offset) in [(0, 0), (2, 0), (0, SIZE), (2, SIZE)] {
         for seed in 1..=sized(2, 50) {
             // The invariant checker would take too long here.
-            let sim = &Sim::new(seed);
+            let sim = &unchecked_sim(seed);
             let mut nodes = start_all(sim, SIZE, builder);
             sim.set_faults(Faults::NONE.with_loss(0.001).with_delay(ms(1)..ms(3)));
             let mut readers: Vec<Reader> = nodes.iter().map(Reader::new).collect();
@@ -449,7 +449,7 @@ fn no_message_arrives_twice_after_its_publisher_was_forgotten() {
 #[test]
 #[ignore = "slow"]
 fn slow_subscriber_is_told_how_many_messages_it_missed() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let nodes = start_all(sim, 2, builder);
     let mut reader = Reader::new(&nodes[1]);
     let mut publisher = Publisher::new(&nodes[0]);
@@ -552,7 +552,7 @@ fn rejected_message_is_delivered_to_nobody_and_is_not_missed() {
 #[ignore = "slow"]
 fn publisher_that_is_too_fast_is_slowed_down_and_loses_nothing() {
     for (members, size, count) in [(2, 300, 17_000), (6, 30_000, 1_200)] {
-        let sim = &Sim::new(1);
+        let sim = &unchecked_sim(1);
         let nodes = start_all(sim, members, builder);
         let subscriptions: Vec<_> = nodes.iter().map(|node| topic(node).subscribe()).collect();
         let mut received = vec![0; nodes.len()];
@@ -589,7 +589,7 @@ fn busy_members_lose_no_messages_and_do_not_hold_back_a_quiet_publisher() {
     // Small messages need several minutes to use up the members' allowance for bursts.
     let loads = [(4_000, 7, sized(120, 900)), (800, 7, 900), (4_000, 1, 900)];
     for (size, busy, seconds) in loads.into_iter().take(sized(2, 3)) {
-        let sim = &Sim::new(1);
+        let sim = &unchecked_sim(1);
         let config = with!(Config { send_budget: 30_000, ..Config::default() });
         let slow = |number| Builder::from(config.clone()).bind(addr(number)).seed(addr(0));
         let nodes = start_all(sim, 9, slow);
@@ -653,7 +653,7 @@ fn subscribers_are_told_when_a_member_that_was_cut_off_is_replaced_or_forgotten(
 
 #[test]
 fn payloads_that_leave_with_their_sender_are_reported_within_seconds() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let nodes = start_all(sim, 3, builder);
     let mut reader = Reader::new(&nodes[0]);
     sim.set_faults(Faults::NONE.with_delay(ms(100)..ms(110)));
@@ -668,7 +668,7 @@ fn payloads_that_leave_with_their_sender_are_reported_within_seconds() {
 
 #[test]
 fn message_overtakes_the_large_values_of_its_sender() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let nodes = start_all(sim, 2, builder);
     let mut reader = Reader::new(&nodes[0]);
     sim.set_faults(Faults::NONE.with_delay(ms(40)..ms(50)));
@@ -682,7 +682,7 @@ fn message_overtakes_the_large_values_of_its_sender() {
 
 #[test]
 fn message_does_not_wait_for_another_member_with_a_small_budget() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let nodes = start_all(sim, 3, |number| {
         let mut config = Config::default();
         config.limits.transfer_datagrams = 8;
@@ -705,7 +705,7 @@ fn message_does_not_wait_for_another_member_with_a_small_budget() {
 
 #[test]
 fn newcomer_does_not_wait_for_old_messages() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let nodes = start_all(sim, 1, builder);
     let mut publisher = Publisher::new(&nodes[0]);
     for _ in 0..200 {
@@ -723,7 +723,7 @@ fn newcomer_does_not_wait_for_old_messages() {
 
 #[test]
 fn one_slow_peer_does_not_hold_back_a_publisher() {
-    let sim = &Sim::new(1);
+    let sim = &unchecked_sim(1);
     let nodes = start_all(sim, 5, builder);
     let slow = with!(Faults { bytes_per_second: Some(10_000), ..Faults::NONE });
     sim.add_faults(Scope::Node(nodes[4].addr()), slow);

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use fastrand::Rng;
-use grapevine::sim::{Scope, Sim};
+use grapevine::sim::Scope;
 use grapevine::{Node, SharedKeys};
 use grapevine_testkit::nodes::{cluster, is_whole, member, round_trip};
-use grapevine_testkit::{checked_sim, ms, secs, sized};
+use grapevine_testkit::{checked_sim, ms, secs, seeded_rng, sized, unchecked_sim};
 
 #[test]
 fn member_on_another_continent_is_heard() {
@@ -22,7 +21,7 @@ fn member_behind_a_satellite_is_heard() {
 #[ignore = "slow"]
 fn member_at_any_distance_is_heard() {
     for seed in 0..sized(2, 100) {
-        let mut rng = Rng::with_seed(seed);
+        let mut rng = seeded_rng(seed);
         let loss = if rng.bool() { 0.0 } else { 0.02 };
         distant_member_is_heard(seed, rng.u8(2..30), ms(rng.u64(50..1_000)), loss);
     }
@@ -32,7 +31,7 @@ fn member_at_any_distance_is_heard() {
 #[test]
 fn busy_sites_fetch_what_a_member_wrote_while_it_was_cut_off() {
     for seed in 40..sized(44, 140) {
-        let sim = &Sim::new(seed);
+        let sim = &unchecked_sim(seed);
         let nodes = cluster(sim, 5);
         let tables: Vec<SharedKeys> = nodes.iter().map(|it| SharedKeys::new(it).unwrap()).collect();
         let write_for = |seconds: usize| {

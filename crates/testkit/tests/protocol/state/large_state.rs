@@ -6,11 +6,11 @@ use std::time::Duration;
 use grapevine::internals::{Engine, Faults, Scope};
 use grapevine::{Config, Error, Limits, PeerAddr, Stats, Value};
 use grapevine_testkit::checker::Checks;
-use grapevine_testkit::{ms, secs, with};
+use grapevine_testkit::{ms, secs, unchecked_engine, with};
 
 /// A settled cluster on a local network. The invariant checker would take too long here.
 fn cluster(size: usize, config: Config) -> (Engine, Vec<PeerAddr>) {
-    let mut sim = Engine::new(1);
+    let mut sim = unchecked_engine(1);
     let nodes = sim.cluster(size, config).unwrap();
     sim.run_for(secs(5)).unwrap();
     (sim, nodes)

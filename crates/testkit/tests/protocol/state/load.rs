@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use grapevine::internals::{Engine, Faults, Message, Scope};
 use grapevine::{Config, Error, Event, Limits, MemberState, PeerAddr, Value};
-use grapevine_testkit::{ms, secs, with};
+use grapevine_testkit::{ms, secs, unchecked_engine, with};
 
 /// A settled cluster with this one-way delay. The invariant checker would take too long here.
 fn cluster(size: usize, delay_ms: u64, config: Config) -> (Engine, Vec<PeerAddr>) {
@@ -17,7 +17,7 @@ fn seeded_cluster(
     delay_ms: u64,
     config: Config,
 ) -> (Engine, Vec<PeerAddr>) {
-    let mut sim = Engine::new(seed);
+    let mut sim = unchecked_engine(seed);
     sim.faults().delay = ms(delay_ms) + ms(1) / 10..ms(delay_ms) + ms(1) / 2;
     let nodes = sim.cluster(size, config).unwrap();
     sim.run_for(secs(15)).unwrap();
@@ -253,7 +253,7 @@ fn cautious_writer_slows_down_to_the_pace_of_the_readers() {
 #[ignore = "slow"]
 fn busy_cluster_repairs_a_change_that_all_rumors_missed() {
     // Members also compare with their seeds, so these have none.
-    let mut sim = Engine::new(1);
+    let mut sim = unchecked_engine(1);
     let nodes: Vec<PeerAddr> = (0..10).map(|_| sim.start(Config::default()).unwrap()).collect();
     for node in &nodes[1..] {
         sim.act(*node, |node, now, out| node.join(now, nodes[0].socket_addr(), out))

@@ -2,8 +2,8 @@
 
 use grapevine::internals::Engine;
 use grapevine::{Config, PeerAddr};
-use grapevine_testkit::sized;
 use grapevine_testkit::world::{Verdict, check, secs};
+use grapevine_testkit::{sized, unchecked_engine};
 
 const MEMBERS: usize = 50;
 
@@ -44,7 +44,7 @@ fn small_writes_of_all_members_cause_little_traffic() {
 
 /// A settled cluster with this delay in each direction. It is too busy for the invariant checker.
 fn cluster(seed: u64, delay: f64) -> (Engine, Vec<PeerAddr>) {
-    let mut sim = Engine::new(seed);
+    let mut sim = unchecked_engine(seed);
     sim.faults().delay = secs(delay + 0.000_1)..secs(delay + 0.000_5);
     let nodes = sim.cluster(MEMBERS, Config::default()).unwrap();
     sim.run_for(secs(15.0)).unwrap();
