@@ -55,6 +55,7 @@ jobs:
           - .ci/explore advisories
           - .ci/explore scenarios
           - .ci/explore seeds
+          - .ci/explore shifts
           - .ci/laptop
           - .ci/restricted
           - .ci/run macos

@@ -13,7 +13,7 @@ use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
 use crate::protocol::departures::{COUNT_TTL, RETENTION};
 use crate::protocol::layer::{Maps, News};
-use crate::protocol::state::Status;
+use crate::protocol::state::{Status, ValueKind};
 use crate::protocol::wire::Departure;
 use crate::runtime::subscription::{Subscribers, Subscription};
 use crate::stats::Refusal;
@@ -231,9 +231,10 @@ impl Inbox {
         let generation = generation_of(maps, sender);
         let counted = counted(&self.streams, sender, generation);
         let map = maps.of(sender)?;
-        let awaited = map.awaited_transient(maps.now()).map(|(_, it)| it.entry.version);
-        let awaited = awaited.filter(|version| *version > counted);
-        Some((generation, awaited.chain(map.omitted().missing_after).min()?))
+        let mut awaited = map.awaited_values().by_age(ValueKind::Transient, counted);
+        let first = awaited.find(|(_, it)| it.entry.deadline > Some(maps.now()));
+        let version = first.map(|(_, it)| it.entry.version);
+        Some((generation, version.into_iter().chain(map.omitted().missing_after).min()?))
     }
 
     fn deliver(

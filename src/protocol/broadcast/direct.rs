@@ -48,6 +48,8 @@ pub(super) struct Search {
     found: Vec<PeerAddr>,
     to_ping: Vec<PeerAddr>,
     pinged: Vec<Pinged>,
+    /// Whether the neighbors have had a chance to show that they are quick after all.
+    has_checked_neighbors: bool,
     /// The neighbors count as slow until this time.
     needed_until: Instant,
     /// Whether this node has searched, and hasn't changed anything since.
@@ -140,7 +142,7 @@ impl Search {
         cx: &Context,
         mut neighbors: impl Iterator<Item = PeerAddr>,
     ) -> bool {
-        let is_active = self.needed_until != Instant::ZERO || !self.relayed_to.is_empty();
+        let is_active = self.has_checked_neighbors || !self.relayed_to.is_empty();
         is_active || neighbors.any(|peer| is_slow(cx, peer))
     }
 
@@ -150,6 +152,15 @@ impl Search {
         let slow = neighbors.iter().filter(|peer| is_slow(cx, **peer)).count();
         let is_needed = slow > 0 && slow * 2 >= neighbors.len();
         self.relayed_to.retain(|(_, until)| cx.now < *until);
+        self.pinged.clear();
+        if is_needed && !self.has_checked_neighbors {
+            // They may only have been busy when they were last measured.
+            self.has_checked_neighbors = true;
+            for &peer in neighbors {
+                self.ping(cx, peer);
+            }
+            return;
+        }
         if is_needed {
             self.needed_until = cx.now + shortest_pause;
         } else if cx.now >= self.needed_until {
@@ -169,12 +180,13 @@ impl Search {
         if slow + 1 >= neighbors.len() {
             self.ask_for_relays(cx);
         }
-        self.pinged.clear();
+        let far = neighbors.iter().filter(|peer| is_far(cx, **peer)).count();
+        let needs_zone = far > 0 && far * 2 >= neighbors.len() && !self.to_ping.is_empty();
         if self.found.len() < MAX_LOCAL {
-            self.ping(cx);
-        } else if !self.to_ping.is_empty() && self.warnings.allows(cx.now, self.pause, 1) {
+            self.ping_candidates(cx);
+        } else if needs_zone && self.warnings.allows(cx.now, self.pause, 1) {
             let text = format!(
-                "this node's neighbors are slow or far away, so it sends its changes directly to \
+                "this node's neighbors are far away, so it sends its changes directly to \
                  {MAX_LOCAL} members on its own network, but any others may have to wait for \
                  routine changes to pass through a slow member; give each site's members a `zone`"
             );
@@ -220,24 +232,37 @@ impl Search {
             return false;
         }
         cx.estimate_mut(peer).sample(now, now - pinged.at);
+        if now >= self.needed_until {
+            // It is a neighbor, because the search hasn't begun.
+            return false;
+        }
         let has_room = self.found.len() < MAX_LOCAL;
         let list = if has_room { &mut self.found } else { &mut self.to_ping };
         list.push(peer);
         has_room
     }
 
-    fn ping(&mut self, cx: &mut Context) {
+    fn ping_candidates(&mut self, cx: &mut Context) {
         while self.pinged.len() < MAX_LOCAL && !self.to_ping.is_empty() {
             let peer = self.to_ping.remove(0);
-            let id = cx.rng.u32(..);
-            cx.send_ping(peer, id);
-            self.pinged.push(Pinged { id, peer, at: cx.now });
+            self.ping(cx, peer);
         }
+    }
+
+    fn ping(&mut self, cx: &mut Context, peer: PeerAddr) {
+        let id = cx.rng.u32(..);
+        cx.send_ping(peer, id);
+        self.pinged.push(Pinged { id, peer, at: cx.now });
     }
 }
 
 fn is_slow(cx: &Context, peer: PeerAddr) -> bool {
-    let estimate = cx.estimate(peer);
-    let is_far = estimate.current().is_some_and(|it| is_much_longer(it, LOCAL_ROUND_TRIP));
-    is_far || estimate.is_congested(cx.now)
+    is_far(cx, peer) || cx.estimate(peer).is_congested(cx.now)
+}
+
+/// A peer on the same host may be busy, but it is never far.
+fn is_far(cx: &Context, peer: PeerAddr) -> bool {
+    let ip = peer.socket_addr().ip();
+    let is_on_this_host = ip.is_loopback() || ip == cx.me().socket_addr().ip();
+    !is_on_this_host && is_much_longer(cx.estimate(peer).base(), LOCAL_ROUND_TRIP)
 }

@@ -14,7 +14,6 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::broadcast::ids::RumorIds;
 use crate::protocol::broadcast::queue::{Due, Item, Queue};
-use crate::protocol::broadcast::shortcuts::PAUSE;
 use crate::protocol::context::{Context, Urgency};
 use crate::protocol::path::Flight;
 use crate::protocol::wire::{Message, Rumor, SAFE_DATAGRAM, put_ack};
@@ -38,6 +37,9 @@ const SHARED_BACKLOG_AFTER: Duration = Duration::from_secs(15);
 /// the interval, because hosts that are short of CPU time would then repeat rumors that weren't
 /// lost.
 const ACK_DELAY: Duration = Duration::from_millis(125);
+/// After congestion, a direct link leaves its changes to the mesh for this long. Skipping individual
+/// batches instead would leave gaps, which its peer would then fetch.
+const PAUSE: Duration = Duration::from_secs(10);
 /// The unit of [`Rumor::ack_tenths`].
 const TENTH: Duration = Duration::from_millis(100);
 
@@ -191,11 +193,6 @@ impl Link {
         self.role == Role::Direct && self.leads_to_another_zone
     }
 
-    /// Whether its rumors count toward the uplink's window.
-    pub(super) fn waits_for_uplink(&self, cx: &Context) -> bool {
-        self.is_direct_to_zone() || cx.estimate(self.peer).is_remote()
-    }
-
     /// Whether this is one of the few links between two zones, and it has stopped working.
     pub(super) fn is_broken_bridge(&self) -> bool {
         self.leads_to_another_zone && self.timeouts >= BROKEN_AFTER
@@ -229,10 +226,7 @@ impl Link {
     /// Whether the window has room for another rumor.
     pub(super) fn is_open(&self, cx: &Context) -> bool {
         let has_id = self.sent.len() < MAX_SENT || !self.sent[0].is_in_flight();
-        let is_uplink_full = self.waits_for_uplink(cx) && !cx.uplink.has_room(cx.now);
-        has_id
-            && !is_uplink_full
-            && self.in_flight < cx.estimate(self.peer).outgoing.size().min(MAX_WINDOW)
+        has_id && self.in_flight < cx.estimate(self.peer).outgoing.size().min(MAX_WINDOW)
     }
 
     /// The earliest time for changes to maps. A fetch takes a round trip, so a lazy link gains
@@ -251,10 +245,8 @@ impl Link {
     ) -> usize {
         let now = cx.now;
         let estimate = cx.estimate(self.peer);
-        let is_lazy = estimate.is_congested(now)
-            || now < self.congested_until
-            || self.lag(now).is_behind
-            || cx.uplink.is_saturated(now);
+        let is_lazy =
+            estimate.is_congested(now) || now < self.congested_until || self.lag(now).is_behind;
         if is_lazy {
             self.next_announcement = now + estimate.round_trip() * 2;
             self.queue.skip_around(&mut cx.rng);
@@ -309,14 +301,15 @@ impl Link {
     }
 
     /// Notes that a batch of maps was due, and whether the send budget is used up.
-    pub(super) fn end_batch(&mut self, now: Instant, is_budget_exhausted: bool) {
-        let is_blocked = is_budget_exhausted || self.queue.has_maps();
+    pub(super) fn end_batch(&mut self, cx: &Context, is_budget_exhausted: bool) {
+        // Changes that only wait for a lazy link's next announcement are no backlog.
+        let is_blocked = is_budget_exhausted || (self.queue.has_maps() && !self.is_open(cx));
         self.is_blocked_by_shared =
             is_blocked && (self.is_blocked_by_shared || self.queue.has_shared());
         if !is_blocked {
             self.blocked_since = None;
         } else if self.blocked_since.is_none() {
-            self.blocked_since = Some(now);
+            self.blocked_since = Some(cx.now);
         }
     }
 
@@ -373,14 +366,14 @@ impl Link {
     /// Processes an ack that the neighbor held back for `delay`.
     fn handle_ack(&mut self, cx: &mut Context, id: u16, delay: Duration) {
         let now = cx.now;
-        let index = self.sent.iter().position(|sent| sent.id == id);
-        let Some(sent) = index.and_then(|index| self.sent.remove(index)) else { return };
+        let Some(index) = self.sent.iter().position(|sent| sent.id == id) else { return };
+        let Some(sent) = self.sent.remove(index) else { return };
         if sent.is_part_of_handover
             && let Some(headway) = &mut cx.headway
         {
             headway.step(now);
         }
-        let delays = cx.measure(self.peer, (now - sent.at).saturating_sub(delay));
+        let delays = cx.measure(self.peer, sent.at, delay);
         let estimate = cx.estimate_mut(self.peer);
         estimate.outgoing.adapt(sent.flight, delays);
         estimate.outgoing.limit_to(MAX_WINDOW);
@@ -388,6 +381,15 @@ impl Link {
             self.in_flight -= sent.size;
             estimate.answered_in_time(now);
             estimate.count_losses(0, 1);
+            // A timeout may only be a stall. A rumor is lost once a later one has arrived too (RFC 9002,
+            // section 6.1).
+            self.sent.retain(|other| {
+                let is_lost = !other.is_in_flight() && other.at < sent.at;
+                if is_lost {
+                    estimate.count_lost_rumor(now, other.flight);
+                }
+                !is_lost
+            });
         }
         self.timeouts = 0;
     }
@@ -423,7 +425,6 @@ impl Link {
             }
             let estimate = cx.estimate_mut(self.peer);
             estimate.timed_out(now, sent.at);
-            estimate.count_lost_rumor(now, sent.flight);
             self.timeouts = estimate.timeouts();
             if self.timeouts > MAX_TIMEOUTS {
                 self.queue = Queue::default();

@@ -43,7 +43,6 @@ use link::{Link, Role};
 use pacer::Pacer;
 pub(super) use queue::Item;
 use queue::{Due, Queue};
-use shortcuts::ZoneBudget;
 
 /// The default time between batches in a busy cluster, unless the interval is short.
 const MAX_PERIOD: Duration = Duration::from_millis(100);
@@ -60,7 +59,6 @@ pub(super) struct Broadcast {
     rings: [Ring; 2],
     links: Vec<Link>,
     direct: Direct,
-    zone_budget: ZoneBudget,
     /// The changes for random members.
     shortcuts: Queue,
     /// The default batch period, which paces records and leave announcements.
@@ -87,7 +85,6 @@ impl Broadcast {
             rings: Ring::MESH.map(|number| Ring::new(number, members.me(), 1, &[], members)),
             links: Vec::new(),
             direct: Direct::new(members),
-            zone_budget: ZoneBudget::default(),
             shortcuts: Queue::default(),
             period,
             records: Pacer::new(period),
@@ -115,10 +112,8 @@ impl Broadcast {
         }
     }
 
-    /// Judges this node's link, and looks for members on the local network if the neighbors are
-    /// slow.
+    /// Looks for members on the local network if the neighbors are slow.
     pub(super) fn handle_interval(&mut self, cx: &mut Context) {
-        cx.has_slow_link = self.has_slow_link(cx);
         let links = self.links.iter().filter(|link| link.role == Role::Neighbor);
         let neighbors = links.map(|link| link.peer);
         if let Direct::Local(search) = &mut self.direct
@@ -126,30 +121,6 @@ impl Broadcast {
         {
             search.handle_interval(cx, &neighbors.collect::<Vec<_>>());
             self.update_links(cx);
-        }
-    }
-
-    /// Whether even the nearest peer is remote, and its path has had a long queue lately or doesn't
-    /// carry this node's changes in time.
-    fn has_slow_link(&self, cx: &Context) -> bool {
-        let measured = self.links.iter().filter(|link| cx.estimate(link.peer).current().is_some());
-        let Some(nearest) = measured.min_by_key(|link| cx.estimate(link.peer).base()) else {
-            return false;
-        };
-        let path = cx.estimate(nearest.peer);
-        path.is_remote() && (path.was_congested(cx.now) || nearest.lag(cx.now).is_behind_receiver)
-    }
-
-    /// Pings the nearest peers, if it is time to find out what has left this node's uplink.
-    pub(super) fn check_uplink(&self, cx: &mut Context) {
-        if !cx.uplink.is_ping_due(cx.now) {
-            return;
-        }
-        let witnesses = cx.uplink.witnesses(self.nearest_peers(cx));
-        let id = cx.rng.u32(..);
-        cx.uplink.pinged(cx.now, id, &cx.estimate(witnesses[0]));
-        for peer in witnesses {
-            cx.send_ping(peer, id);
         }
     }
 
@@ -163,11 +134,7 @@ impl Broadcast {
             }
             return;
         }
-        let now = cx.now;
-        let path = cx.estimate(sender.peer);
-        if let Some(round_trip) = cx.uplink.handle_answer(now, ping.id, sender.peer, &path) {
-            cx.estimate_mut(sender.peer).sample(now, round_trip);
-        } else if let Direct::Local(search) = &mut self.direct
+        if let Direct::Local(search) = &mut self.direct
             && search.handle_answer(cx, sender.peer, ping.id)
         {
             self.update_links(cx);
@@ -259,10 +226,9 @@ impl Broadcast {
         if is_own {
             self.direct.note_own_change();
         }
-        let goes_direct = is_own && !self.zone_budget.is_paused(cx.now);
         for link in &mut self.links {
             let is_relayed = link.role == Role::Relay && urgency != Urgency::Routine;
-            if link.role == Role::Neighbor || goes_direct || is_relayed {
+            if link.role == Role::Neighbor || is_own || is_relayed {
                 link.add(cx, item.clone(), urgency);
             }
         }
@@ -278,12 +244,10 @@ impl Broadcast {
         }
     }
 
-    /// The linked peers that are answering, the quickest to reach first.
-    pub(super) fn nearest_peers(&self, cx: &Context) -> Vec<PeerAddr> {
+    /// The linked peer that is quickest to reach, among those that are answering.
+    pub(super) fn nearest_peer(&self, cx: &Context) -> Option<PeerAddr> {
         let answering = self.links.iter().filter(|link| !link.is_silent());
-        let mut peers: Vec<PeerAddr> = answering.map(|link| link.peer).collect();
-        peers.sort_by_cached_key(|peer| cx.estimate(*peer).round_trip());
-        peers
+        answering.map(|link| link.peer).min_by_key(|peer| cx.estimate(*peer).round_trip())
     }
 
     /// Whether maps change so often that fingerprints rarely match.
@@ -412,7 +376,7 @@ impl Broadcast {
         let is_batch_due = self.is_in_a_hurry || now >= self.maps.next();
         self.send_batches(cx, lag);
         if is_batch_due {
-            self.note_backlogs(now);
+            self.note_backlogs(cx);
         }
         for link in &mut self.links {
             link.send_acks(cx, lag(cx, link.peer));
@@ -444,15 +408,9 @@ impl Broadcast {
             let link = &self.links[index];
             let due = due_on(link);
             has_sent_early |= due.maps && !is_batch_due;
-            if link.is_direct_to_zone() {
-                self.zone_budget.charge(cx, &link.queue);
-            }
             self.advance_pacers(now, link.queue.contents(due), &mut cx.rng);
             let link = &mut self.links[index];
             let size = link.send(cx, &mut self.ids, due, lag(cx, link.peer));
-            if link.waits_for_uplink(cx) {
-                cx.uplink.sent_rumor(now, link.peer, size);
-            }
             self.charge_budget(now, &cx.config, size);
             // Move the link to the back, so that links take turns if the budget doesn't cover them
             // all.
@@ -470,9 +428,6 @@ impl Broadcast {
             return;
         }
         let queue = std::mem::take(&mut self.shortcuts);
-        if !queue.has_records() && cx.uplink.is_saturated(cx.now) {
-            return;
-        }
         self.advance_pacers(cx.now, queue.contents(due), &mut cx.rng);
         let neighbors: Vec<PeerAddr> = self.neighbors().map(|link| link.peer).collect();
         let size = shortcuts::send_to_random(cx, queue, &neighbors, self.is_cut_off());
@@ -498,10 +453,10 @@ impl Broadcast {
     }
 
     /// Records which links still have a backlog after the batch that was just sent.
-    fn note_backlogs(&mut self, now: Instant) {
-        let is_budget_exhausted = self.budget_at + self.period > now;
+    fn note_backlogs(&mut self, cx: &Context) {
+        let is_budget_exhausted = self.budget_at + self.period > cx.now;
         for link in &mut self.links {
-            link.end_batch(now, is_budget_exhausted);
+            link.end_batch(cx, is_budget_exhausted);
         }
     }
 

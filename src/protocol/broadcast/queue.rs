@@ -181,7 +181,7 @@ impl Queue {
             let is_moving = self.is_moving(line);
             let SharedKeys { keys, last } = &mut self.lines[line as usize];
             if is_moving && keys.len() > ANNOUNCED_PER_RUMOR {
-                *last = keys.keys().nth(rng.usize(..keys.len())).cloned();
+                *last = keys.random_key(rng).cloned();
             }
         }
     }

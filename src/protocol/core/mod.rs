@@ -161,8 +161,7 @@ impl Core {
         let next_send = earliest([
             self.broadcast.next_deadline(&self.cx),
             self.transfers.next_deadline(),
-            self.server.next_deadline(&self.cx),
-            self.cx.uplink.next_deadline(self.cx.now),
+            self.server.next_deadline(),
         ]);
         if self.has_left() {
             return next_send;
@@ -195,7 +194,7 @@ impl Core {
         let substitute = self.substitute_neighbor();
         let cx = &mut self.cx;
         self.observers.beat(cx);
-        self.round_trip_check.handle_interval(cx);
+        self.round_trip_check.handle_interval(cx, self.observers.take_probed());
         let silent = if self.isolation.is_isolated() {
             cx.members.alive().to_vec()
         } else {
@@ -629,7 +628,6 @@ impl Core {
         std::mem::swap(&mut self.cx.out, out);
         self.cx.now = now;
         self.cx.awake = self.clock.at(now);
-        self.cx.uplink.expire(now);
         if let Some(pause) = pause {
             self.cx.stats.pauses += 1;
             if pause >= AwakeClock::LONG_PAUSE {
@@ -696,10 +694,8 @@ impl Core {
             self.broadcast.warn_of_overload(now, &mut self.cx.out);
         }
         self.server.count_rumors(&self.cx, self.cx.stats.bytes_sent - sent);
-        self.broadcast.check_uplink(&mut self.cx);
         if !self.has_left() {
-            self.receipts
-                .flush(&mut self.cx, |cx| self.broadcast.nearest_peers(cx).first().copied());
+            self.receipts.flush(&mut self.cx, |cx| self.broadcast.nearest_peer(cx));
         }
         std::mem::swap(&mut self.cx.out, out);
     }

@@ -9,7 +9,7 @@ use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
-use crate::protocol::detector::suspicion::round;
+use crate::protocol::detector::suspicion::round_with;
 use crate::protocol::membership;
 
 /// The maximum number of intervals by which dropped datagrams can delay a failure. There has to be
@@ -86,10 +86,10 @@ impl Isolation {
             return;
         }
         self.is_isolated = true;
-        let wait = if cx.members.alive().len() <= 1 {
+        let wait = if let [peer] = *cx.members.alive() {
             // A single peer is as likely to fail as the network, so only wait for the answer to
             // the last probe.
-            round(cx.config.interval, cx.round_trip.mean())
+            round_with(cx, peer)
         } else {
             cx.config.interval.mul_f64(cx.config.detector.isolation)
         };

@@ -6,12 +6,14 @@
 //!    suspect doesn't refute it in time.
 //! 3. A node in `isolation` is in no position to judge anyone, so it keeps its view for a while.
 
+mod distance;
 mod gauss;
 mod isolation;
 mod phi;
 mod round_trip_check;
 mod suspicion;
 mod tuning;
+mod timeouts;
 mod observers;
 
 pub(super) use isolation::Isolation;

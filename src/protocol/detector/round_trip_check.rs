@@ -1,36 +1,28 @@
-//! Keeps the round-trip estimate up to date in a quiet cluster.
+//! Measures the paths that the detector needs, even in a quiet cluster.
 //!
-//! The length of a suspicion depends on this estimate, but heartbeats get no reply, so they can't
-//! measure it. Without these pings, one spell of congestion would permanently slow down failure
-//! detection in a quiet cluster. A node with a zone needs them even in a busy cluster, because its
-//! neighbors are close by and their acks say nothing about other zones.
+//! Its timeouts depend on the distance to each member, but heartbeats get no reply, and the answer
+//! to a probe doesn't say which probe it belongs to. So a node pings the members that it observes.
+//! On a local network, it does that once, and again only if their heartbeats are late.
 
 use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
-use crate::protocol::detector::suspicion::shortest_suspicion;
+use crate::protocol::detector::distance::VALID_INTERVALS;
 use crate::protocol::wire::Ping;
 
-/// The number of intervals between checks. They add about 2% to the heartbeat traffic.
-const PERIOD: u32 = 30;
-/// The period for a node with a zone, which gets hardly any other samples.
-const PERIOD_IN_A_ZONE: u32 = 10;
-/// An answer that takes longer than this has probably sat in the socket during a pause.
-const MAX_WAIT: Duration = Duration::from_secs(2);
+/// The number of intervals after which a path is measured again, if any member is remote.
+const PERIOD: u32 = VALID_INTERVALS / 2;
+/// The same for a path that may have changed. An answer that takes this long is ignored.
+const PERIOD_IN_DOUBT: u32 = 5;
+/// A node with a zone also pings a random peer this often, because its neighbors are close by and
+/// their acks say nothing about other zones.
+const PERIOD_IN_A_ZONE: u64 = 10;
 
-/// Measures the round trip to a random peer from time to time.
 #[derive(Debug, Default)]
 pub(crate) struct RoundTripCheck {
-    /// `None` as long as the network has always been fast, so a local cluster without zones sends
-    /// no pings. Once they have begun they continue, because a few samples from nearby peers
-    /// don't prove that all peers are near.
-    due: Option<Instant>,
-    /// The last check, until it is answered.
-    pending: Option<Check>,
-    /// Whether the last answer was far from the estimate.
-    is_in_doubt: bool,
+    pending: Vec<Check>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -41,57 +33,50 @@ struct Check {
 }
 
 impl RoundTripCheck {
-    pub(crate) fn handle_interval(&mut self, cx: &mut Context) {
-        let has_zone = cx.members.own_zone().is_some();
-        let is_due = match self.due {
-            Some(due) => due <= cx.now,
-            None => has_zone || matters(cx.round_trip.mean(), cx.config.interval),
-        };
-        if !is_due {
-            return;
+    /// Sends the pings that are due. `observed` tells for each member whether it has needed a probe
+    /// in this interval.
+    pub(crate) fn handle_interval(
+        &mut self,
+        cx: &mut Context,
+        observed: impl Iterator<Item = (PeerAddr, bool)>,
+    ) {
+        let interval = cx.config.interval;
+        self.pending.retain(|check| cx.now - check.sent < interval * PERIOD_IN_DOUBT);
+        let has_remote_peers = cx.estimates.has_remote();
+        for (peer, was_probed) in observed {
+            let path = cx.estimate(peer);
+            let age = path.age(cx.now).unwrap_or(Duration::MAX);
+            let is_in_doubt = was_probed || path.may_have_moved();
+            let is_due = if is_in_doubt {
+                age >= interval * PERIOD_IN_DOUBT
+            } else {
+                has_remote_peers && age >= interval * PERIOD
+            };
+            if is_due {
+                self.ping(cx, peer);
+            }
         }
-        let is_in_doubt = std::mem::take(&mut self.is_in_doubt);
-        let alive = |peer| cx.members.is_alive(peer);
-        let farthest = is_in_doubt.then(|| cx.estimates.farthest(alive)).flatten();
-        if let Some(peer) = farthest.or_else(|| cx.sample(1).pop()) {
+        if cx.members.own_zone().is_some()
+            && cx.stats.heartbeats.is_multiple_of(PERIOD_IN_A_ZONE)
+            && let Some(peer) = cx.sample(1).pop()
+        {
+            self.ping(cx, peer);
+        }
+    }
+
+    pub(crate) fn handle_ping(&mut self, cx: &mut Context, peer: PeerAddr, ping: Ping) {
+        let is_answered = |it: &Check| ping.is_answer && it.id == ping.id && it.peer == peer;
+        if let Some(index) = self.pending.iter().position(is_answered) {
+            let check = self.pending.swap_remove(index);
+            cx.measure(peer, check.sent, Duration::ZERO);
+        }
+    }
+
+    fn ping(&mut self, cx: &mut Context, peer: PeerAddr) {
+        if self.pending.iter().all(|check| check.peer != peer) {
             let id = cx.rng.u32(..);
             cx.send_ping(peer, id);
-            self.pending = Some(Check { id, peer, sent: cx.now });
-            let period = if has_zone { PERIOD_IN_A_ZONE } else { PERIOD };
-            self.due = Some(cx.now + cx.config.interval * period);
+            self.pending.push(Check { id, peer, sent: cx.now });
         }
     }
-
-    /// Handles the answer to a check. If the estimate is far off, checks again in the next
-    /// interval. That check goes to the farthest peer, because some peers may simply be much nearer
-    /// than others.
-    pub(crate) fn handle_ping(&mut self, cx: &mut Context, peer: PeerAddr, ping: Ping) {
-        let Some(check) = self.pending else { return };
-        if !ping.is_answer || ping.id != check.id || peer != check.peer {
-            return;
-        }
-        self.pending = None;
-        let sample = cx.now - check.sent;
-        if sample > MAX_WAIT {
-            return;
-        }
-        cx.round_trip.sample(cx.now, sample);
-        let mean = cx.round_trip.mean();
-        let now = cx.now;
-        cx.estimate_mut(peer).sample(now, sample);
-        let is_too_high = sample < mean / 2 && matters(mean, cx.config.interval);
-        // Without a zone, the acks of neighbors correct an estimate that is too low.
-        let has_zone = cx.members.own_zone().is_some();
-        let is_too_low = has_zone && mean < sample / 2 && matters(sample, cx.config.interval);
-        self.is_in_doubt = is_too_high || is_too_low;
-        if self.is_in_doubt {
-            self.due = Some(cx.now);
-        }
-    }
-}
-
-/// Whether a round trip makes a suspicion longer by more than a quarter. A suspicion includes
-/// three round trips.
-fn matters(round_trip: Duration, interval: Duration) -> bool {
-    round_trip * 3 > shortest_suspicion(interval) / 4
 }

@@ -6,10 +6,9 @@
 //! the suspect directly.
 //!
 //! A region that comes back after an outage reports all other members as failed at the same time.
-//! Nearby members refute this quickly, but distant ones may need more than three average rounds, so
+//! Nearby members refute this quickly, but distant ones may need more than their three rounds, so
 //! a node extends a suspicion if other reports have just proved false. It does the same for a
-//! member that it has only just heard of, and while it sees a long queue that the refutation might
-//! be waiting in (local health awareness, as in Lifeguard: Dadgar, Phillips, Currey 2018).
+//! member that it has only just heard of.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
-use crate::protocol::path::MAX_BACKOFF;
+use crate::protocol::detector::distance::distance;
 use crate::protocol::state::Members;
 
 const ROUNDS: u32 = 3;
@@ -32,8 +31,6 @@ const MIN_ROUND: Duration = Duration::from_millis(25);
 const EXTENSION: Duration = Duration::from_secs(1);
 /// What a path that hasn't been measured may take, even with two satellite hops.
 const LONGEST_ROUND_TRIP: Duration = Duration::from_secs(2);
-/// The longest extension. A report and its refutation may each wait in a full queue.
-const MAX_EXTENSION: Duration = MAX_BACKOFF.saturating_mul(2);
 
 #[derive(Debug)]
 struct Suspicion {
@@ -66,34 +63,14 @@ pub(super) fn shortest_suspicion(interval: Duration) -> Duration {
     (interval / 10).max(MIN_ROUND) * ROUNDS
 }
 
-/// The time for one question and its answer.
-pub(super) fn round(interval: Duration, round_trip: Duration) -> Duration {
-    shortest_suspicion(interval) / ROUNDS + round_trip
-}
-
-/// The same for one suspect, which may be much farther away than the average member.
-fn round_with(cx: &Context, suspect: PeerAddr) -> Duration {
-    let path = cx.estimate(suspect);
-    round(cx.config.interval, cx.round_trip.mean().max(path.base().min(path.round_trip())))
+/// The time for one question to a peer and its answer.
+pub(super) fn round_with(cx: &Context, peer: PeerAddr) -> Duration {
+    shortest_suspicion(cx.config.interval) / ROUNDS + distance(cx, peer).unwrap_or_default()
 }
 
 /// Whether a suspect could be at any distance, and the application doesn't rely on it yet.
 fn is_unmeasured_newcomer(cx: &Context, suspect: PeerAddr) -> bool {
     !cx.members.is_listed_alive(suspect) && cx.estimate(suspect).current().is_none()
-}
-
-/// The extension for a suspect that could be behind a link that is congested right now: the time
-/// that all rounds would take on that link.
-fn queue_extension(cx: &Context, suspect: PeerAddr) -> Duration {
-    if cx.estimate(suspect).is_local() {
-        return Duration::ZERO;
-    }
-    let paths = cx.estimates.iter().map(|(_, path)| path);
-    let congested = paths.filter(|path| path.is_remote() && path.is_congested(cx.now));
-    // Rumors to a crashed member get lost too, so silence alone is no sign of a queue.
-    let queued = congested.filter(|path| !path.is_silent() || path.had_long_queue(cx.now));
-    let timeout = queued.map(|path| path.timeout(Duration::ZERO, 0)).max();
-    timeout.map_or(Duration::ZERO, |timeout| (timeout * ROUNDS).clamp(EXTENSION, MAX_EXTENSION))
 }
 
 impl Suspicions {
@@ -139,13 +116,13 @@ impl Suspicions {
     ) -> Vec<PeerAddr> {
         let awake = cx.awake;
         self.drop_refuted(awake, &cx.members);
-        let round = round(cx.config.interval, cx.round_trip.mean());
         let mut failed = Vec::new();
         for (&peer, suspicion) in &mut self.suspects {
             if awake < suspicion.due {
                 continue;
             }
-            suspicion.due = awake + round_with(cx, peer);
+            let round = round_with(cx, peer);
+            suspicion.due = awake + round;
             suspicion.rounds += 1;
             if suspicion.asked.is_none() && may_miss(peer) {
                 suspicion.asked = Some(0);
@@ -163,17 +140,16 @@ impl Suspicions {
             if suspicion.rounds < ROUNDS {
                 continue;
             }
-            let for_distance = if is_unmeasured_newcomer(cx, peer) {
+            let extension = if is_unmeasured_newcomer(cx, peer) {
                 LONGEST_ROUND_TRIP
             } else if awake < self.extends_until {
                 EXTENSION
             } else {
                 Duration::ZERO
             };
-            let extension = for_distance.max(queue_extension(cx, peer));
             let extended = *suspicion.rounds_ended.get_or_insert(awake) + extension;
             // The suspect may have turned out to be farther away than the first rounds assumed.
-            suspicion.due = extended.max(suspicion.began + round_with(cx, peer) * ROUNDS);
+            suspicion.due = extended.max(suspicion.began + round * ROUNDS);
             if let Some(heard) = suspicion.heard {
                 suspicion.due = suspicion.due.max(heard + LONGEST_ROUND_TRIP);
             }
@@ -202,11 +178,12 @@ mod tests {
     use crate::protocol::membership;
 
     #[test]
-    fn distant_suspect_gets_longer_rounds_than_the_average_member() {
+    fn each_suspect_gets_rounds_that_fit_its_own_path() {
         let cx = &mut Context::with_peers(2);
         let now = cx.now;
         let peers = cx.members.alive().to_vec();
-        cx.round_trip.sample(now, Duration::from_millis(10));
+        cx.round_trip.sample(now, Duration::from_millis(400));
+        cx.estimate_mut(peers[0]).sample(now, Duration::from_millis(10));
         cx.estimate_mut(peers[1]).sample(now, Duration::from_millis(800));
         let rounds = [peers[0], peers[1]].map(|peer| {
             let mut suspicions = Suspicions::default();
@@ -238,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn suspicion_grows_with_the_queue_on_another_path() {
+    fn suspicion_ignores_the_queue_on_another_path() {
         let [none, short, long] = [50, 200, 1_500].map(|round_trip| {
             let cx = &mut Context::with_peers(2);
             let [other, suspect] = [0, 1].map(|index| cx.members.alive()[index]);
@@ -248,8 +225,7 @@ mod tests {
             measure(cx, suspect, 50);
             length(cx, suspect, |_| ())
         });
-        assert!((1_000..1_500).contains(&(short - none)), "{short} ms");
-        assert_eq!(long - none, 4_000);
+        assert_eq!([short, long], [none; 2]);
     }
 
     #[test]

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::PeerAddr;
+use crate::protocol::path::delay::DelayFilter;
 use crate::protocol::path::round_trip::{MIN_LATENESS, RoundTrip};
-use crate::protocol::path::window::{
-    Delays, Flight, GROWTH, MIN_WINDOW, SLOWEST_RATE, Window, target_queue,
-};
+use crate::protocol::path::window::{Delays, Flight, MIN_WINDOW, Window, target_queue};
 use crate::protocol::wire::SAFE_DATAGRAM;
 
 /// The first window for rumors. It is small, because a neighbor's address could be forged to point
@@ -16,19 +15,16 @@ use crate::protocol::wire::SAFE_DATAGRAM;
 const FIRST_OUTGOING: usize = 4 * SAFE_DATAGRAM;
 /// The first window for answers (RFC 9002, section 7.2).
 const FIRST_INCOMING: usize = 10 * SAFE_DATAGRAM;
-/// The largest first window that a path inherits from another one.
-const MAX_INHERITED: usize = 64 * SAFE_DATAGRAM;
 /// A peer that answers within this time is on the local network.
 pub(crate) const LOCAL_ROUND_TRIP: Duration = Duration::from_millis(5);
-/// However small their windows are, the narrow paths may have this much in flight together.
-const SHARED_INCOMING: usize = 6 * SAFE_DATAGRAM;
-/// The backoff ends here, or at twice the timeout if that is longer. It is also how long a queue
-/// gets to drain, unless [`PATIENCE`] round trips are longer.
-pub(crate) const MAX_BACKOFF: Duration = Duration::from_secs(2);
+/// The backoff ends here, or at twice the timeout if that is longer.
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// No timeout is longer, however late some answers were (RFC 6298, section 2.5).
 const MAX_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many round trips a queue gets to drain.
-const PATIENCE: u32 = 4;
+/// A queue gets this long to drain, plus a few round trips.
+const DRAIN_TIME: Duration = Duration::from_secs(2);
+/// Random loss rarely takes half of this many datagrams.
+const LARGE_ANSWER: usize = 8;
 /// The shortest wait for a datagram that has been overtaken.
 const MIN_REORDERING: Duration = Duration::from_millis(3);
 /// Losing more than this share of the datagrams behind a queue means that the queue is full.
@@ -47,11 +43,10 @@ const MAX_KEPT: usize = 256;
 pub(crate) struct Estimate {
     /// The cluster's estimate stands in until the first sample.
     round_trip: RoundTrip,
-    queue: Option<QueueDelay>,
+    delay: Option<DelayFilter>,
     /// The share of the recent datagrams that were lost.
     loss: f32,
     congested_until: Instant,
-    last_long_queue: Option<Instant>,
     /// The number of timeouts since the last timely answer.
     timeouts: u32,
     /// How many timeouts come before a timely answer, on average.
@@ -69,25 +64,32 @@ pub(crate) struct Estimate {
     pub(crate) delivered: usize,
 }
 
-/// Tells the time spent in queues from the rest of a round trip (RFC 6817, section 3.4.2).
+/// What has become of the answer to one request. All numbers count datagrams.
 #[derive(Clone, Copy, Debug)]
-struct QueueDelay {
-    base: Duration,
-    /// The latest samples, newest first. Their minimum is immune to a stray datagram.
-    recent: [Duration; 3],
-    /// When a sample last found the queue nearly empty, and the lowest sample since then.
-    drained: Instant,
-    lowest: Duration,
+pub(crate) struct Delivery {
+    /// Those that the server is known to have sent, and those that it may have sent.
+    pub(crate) sent: usize,
+    pub(crate) expected: usize,
+    pub(crate) arrived: usize,
+    /// Those from earlier answers that have turned up after being presumed lost.
+    pub(crate) stragglers: usize,
+    /// Those that other requests were waiting for at first, and those that they have got since.
+    pub(crate) others_requested: usize,
+    pub(crate) others_arrived: usize,
+    /// The time that the server has left between them.
+    pub(crate) gap: Duration,
+    /// The delays of the first and the last one.
+    pub(crate) first: Delays,
+    pub(crate) last: Delays,
 }
 
 impl Estimate {
     fn new(guess: RoundTrip, now: Instant) -> Self {
         Estimate {
             round_trip: guess,
-            queue: None,
+            delay: None,
             loss: 0.0,
             congested_until: Instant::ZERO,
-            last_long_queue: None,
             timeouts: 0,
             usual_timeouts: 0.0,
             last_outcome: now,
@@ -100,49 +102,28 @@ impl Estimate {
 
     /// Adds a round trip that ended `now`.
     pub(crate) fn sample(&mut self, now: Instant, sample: Duration) -> Delays {
-        let queue = self.queue.get_or_insert_with(|| {
+        let is_lossy = self.is_lossy();
+        let delay = self.delay.get_or_insert_with(|| {
             self.round_trip = RoundTrip::UNKNOWN;
-            QueueDelay { base: sample, recent: [sample; 3], drained: now, lowest: sample }
+            DelayFilter::new(now, sample)
         });
         self.round_trip.sample(now, sample);
-        queue.sample(now, sample);
-        let is_empty = queue.recent.iter().all(|sample| *sample < MIN_LATENESS);
-        let is_congested = queue.current() > queue.base + target_queue(queue.base);
-        let delays = Delays { base: queue.base, queued: sample - queue.base, is_congested };
-        if is_congested {
-            self.last_long_queue = Some(now);
-        }
+        let queued = delay.sample(now, sample);
+        let base = delay.base();
+        let is_congested = delay.own_queue() > target_queue(base);
         // A short queue overflows before it gets long. Unlike random loss, that does come with some
         // delay (TCP Veno: Fu, Liew 2003).
-        let may_overflow = self.is_lossy() && self.has_queue();
+        let may_overflow = is_lossy && delay.own_queue() > MIN_LATENESS;
+        let foreign = delay.unloaded() - base;
         if is_congested || may_overflow {
             self.congested_until = now + self.congestion_cycle();
         }
-        if is_empty && !self.is_remote() {
-            self.forget_queue(now);
-        }
-        delays
-    }
-
-    /// Starts the smoothed round trip afresh, because the queue that has raised it is gone. It
-    /// would otherwise take dozens of samples to come down, and most paths are rarely used.
-    fn forget_queue(&mut self, now: Instant) {
-        let mut unqueued = RoundTrip::UNKNOWN;
-        unqueued.sample(now, self.base());
-        if is_much_longer(self.round_trip.timeout(), unqueued.timeout()) {
-            self.round_trip = unqueued;
-        }
-    }
-
-    /// Whether the path has been out of use for long enough to have drained.
-    fn has_rested(&self, now: Instant) -> bool {
-        let is_idle = self.queue.is_some() && self.timeouts == 0 && self.requested == 0;
-        is_idle && self.round_trip.age(now) > self.congestion_cycle()
+        Delays { base, foreign, queued, is_congested }
     }
 
     /// This outlasts the time that a queue takes to drain and to fill again.
     pub(crate) fn congestion_cycle(&self) -> Duration {
-        self.round_trip() * PATIENCE + MAX_BACKOFF
+        self.round_trip() * 4 + DRAIN_TIME
     }
 
     /// Notes that some of the datagrams that were `sent` were `lost`.
@@ -161,7 +142,7 @@ impl Estimate {
     }
 
     /// Whether many of the recent datagrams were lost, for whatever reason.
-    pub(crate) fn is_lossy(&self) -> bool {
+    fn is_lossy(&self) -> bool {
         self.loss > MUCH_LOSS
     }
 
@@ -172,25 +153,39 @@ impl Estimate {
 
     /// The round trip without any queue, or zero before the first sample.
     pub(crate) fn base(&self) -> Duration {
-        self.queue.map_or(Duration::ZERO, |queue| queue.base)
+        self.distance().unwrap_or_default()
+    }
+
+    /// The same, or `None` before the first sample.
+    pub(crate) fn distance(&self) -> Option<Duration> {
+        self.delay.as_ref().map(DelayFilter::base)
+    }
+
+    /// The round trip that sending less wouldn't shorten, or zero before the first sample.
+    pub(crate) fn unloaded(&self) -> Duration {
+        self.delay.as_ref().map_or(Duration::ZERO, DelayFilter::unloaded)
+    }
+
+    /// The time since the last sample.
+    pub(crate) fn age(&self, now: Instant) -> Option<Duration> {
+        self.delay.map(|delay| now - delay.last_arrival())
+    }
+
+    /// Whether further samples may show that the peer is much farther away than it was.
+    pub(crate) fn may_have_moved(&self) -> bool {
+        is_much_longer(self.unloaded(), self.base())
     }
 
     /// The round trip of the last few samples, if there were any.
     pub(crate) fn current(&self) -> Option<Duration> {
-        self.queue.as_ref().map(QueueDelay::current)
+        self.delay.as_ref().map(DelayFilter::current)
     }
 
     /// The longest time that any of the last few samples has spent in queues, unless those have
     /// had time to drain.
-    pub(crate) fn longest_wait(&self, now: Instant) -> Duration {
-        let queue = self.queue.filter(|_| self.round_trip.age(now) <= self.congestion_cycle());
-        let longest = queue.and_then(|queue| queue.recent.into_iter().max());
-        longest.unwrap_or_default().saturating_sub(self.base())
-    }
-
-    /// Whether the last few samples have found a queue, however short.
-    pub(crate) fn has_queue(&self) -> bool {
-        self.current() > Some(self.base() + MIN_LATENESS)
+    fn longest_wait(&self, now: Instant) -> Duration {
+        let delay = self.delay.filter(|it| now - it.last_arrival() <= self.congestion_cycle());
+        delay.map_or(Duration::ZERO, |delay| delay.longest().saturating_sub(delay.base()))
     }
 
     /// Whether the path has recently had a long queue, or loss that suggests a full one.
@@ -205,17 +200,12 @@ impl Estimate {
 
     /// Whether the path is known to stay within the local network.
     pub(crate) fn is_local(&self) -> bool {
-        self.queue.is_some() && !self.is_remote()
+        self.delay.is_some() && !self.is_remote()
     }
 
     /// Whether the path has been congested within the last few minutes.
     pub(crate) fn was_congested(&self, now: Instant) -> bool {
         self.is_congested(now - KEPT_FOR)
-    }
-
-    /// Whether delay, rather than only loss, has shown congestion within the last few minutes.
-    pub(crate) fn had_long_queue(&self, now: Instant) -> bool {
-        self.last_long_queue.is_some_and(|last| now - last < KEPT_FOR)
     }
 
     /// How much later than usual a datagram has to be to count as lost.
@@ -279,9 +269,50 @@ impl Estimate {
         self.incoming.span_for(bytes, self.turnaround(), self.is_lossy())
     }
 
+    /// How many more bytes this node may ask for.
+    pub(crate) fn room(&self) -> usize {
+        self.incoming.size().saturating_sub(self.requested)
+    }
+
     /// Adapts the incoming window to an answer.
-    pub(crate) fn answered(&mut self, flight: Flight, delays: Delays) {
+    pub(crate) fn answered(&mut self, answer: &Delivery) {
+        let Delivery { sent, expected, arrived, .. } = *answer;
+        let mut delays = answer.last;
+        let mut span = answer.gap * (sent as u32 - 1);
+        let mut others = answer.others_arrived;
+        if !delays.is_congested {
+            // The smallest window could never grow if it didn't count answers lost at random.
+            others = others.max(answer.others_requested.min(MIN_WINDOW / SAFE_DATAGRAM));
+        }
+        if others >= arrived {
+            // Many small answers share the path, and have been arriving for the whole round trip.
+            span += self.base();
+        } else {
+            others = 0;
+        }
+        // Assume that this answer has about as many stragglers as the previous one did.
+        let delivered = (arrived + answer.stragglers).min(sent);
+        // The end of the answer may only have been held up.
+        self.count_losses(sent - delivered, sent);
+        let has_overflowed = delivered <= expected / 2;
+        // Loss is only this answer's fault if the answer has made a queue grow.
+        let growth = delays.queued.saturating_sub(answer.first.queued);
+        delays.is_congested |= (has_overflowed || self.is_lossy()) && growth > MIN_LATENESS;
+        // A policer has no queue at all, but lets hardly anything of a burst through.
+        delays.is_congested |= sent >= LARGE_ANSWER && delivered <= sent / 4;
+        let carried = if delays.is_congested { delivered.max(2).min(sent) } else { sent };
+        let flight = Flight { bytes: (others + carried) * SAFE_DATAGRAM, span };
+        let size = self.incoming.size();
         self.incoming.adapt(flight, Delays { base: self.turnaround(), ..delays });
+        if has_overflowed && expected >= LARGE_ANSWER {
+            self.incoming.limit_to(size / 2);
+        }
+    }
+
+    /// Whether a request should go out twice. Losing it would leave the path idle until its
+    /// timeout, and that may be likely, or take much longer than the `usual` round trip.
+    pub(crate) fn needs_spare_request(&self, usual: Duration) -> bool {
+        self.is_lossy() || is_much_longer(self.round_trip(), usual)
     }
 
     /// How long the path is idle between two answers. Loss makes many of them end with a timeout.
@@ -297,38 +328,11 @@ impl Estimate {
 
     /// About how many bytes per second this node could fetch, or 0 if it can't tell.
     pub(crate) fn throughput(&self) -> f32 {
-        if self.queue.is_none() || self.is_silent() {
+        if self.delay.is_none() || self.is_silent() {
             return 0.0;
         }
         let size = self.incoming.size();
         size as f32 / (self.base() + self.incoming.sending_time(size)).as_secs_f32().max(1e-3)
-    }
-
-    /// Whether the path is slow, or hasn't been shown to be fast.
-    pub(crate) fn is_narrow(&self, now: Instant) -> bool {
-        (self.incoming.size() <= FIRST_INCOMING && !self.is_local()) || self.is_congested(now)
-    }
-}
-
-impl QueueDelay {
-    fn sample(&mut self, now: Instant, sample: Duration) {
-        self.recent = [sample, self.recent[0], self.recent[1]];
-        self.base = self.base.min(sample);
-        self.lowest = self.lowest.min(sample);
-        // A delay that stays although the windows have shrunk is a longer route, or somebody else's
-        // traffic.
-        let is_lasting = now - self.drained > MAX_BACKOFF.max(self.lowest * PATIENCE);
-        if is_lasting {
-            self.base = self.lowest;
-        }
-        if is_lasting || sample <= self.base + target_queue(self.base) / 2 {
-            self.drained = now;
-            self.lowest = Duration::MAX;
-        }
-    }
-
-    fn current(&self) -> Duration {
-        self.recent[0].min(self.recent[1]).min(self.recent[2])
     }
 }
 
@@ -353,7 +357,7 @@ impl Estimates {
     pub(crate) fn get(&self, peer: PeerAddr, guess: RoundTrip) -> Estimate {
         match self.find(peer) {
             Ok(index) => self.0[index].estimate,
-            Err(_) => self.first_estimate(guess, Instant::ZERO),
+            Err(_) => Estimate::new(guess, Instant::ZERO),
         }
     }
 
@@ -364,39 +368,12 @@ impl Estimates {
             self.0.remove(oldest.unwrap_or(0));
         }
         let index = self.find(peer).unwrap_or_else(|index| {
-            let estimate = self.first_estimate(guess, now);
+            let estimate = Estimate::new(guess, now);
             self.0.insert(index, Kept { peer, used: now, estimate });
             index
         });
         self.0[index].used = now;
         &mut self.0[index].estimate
-    }
-
-    /// How many more bytes this node may ask a peer for.
-    ///
-    /// What limits several narrow paths is probably this node's own link, so they share a window.
-    /// It holds at least what the slowest link carries in a round trip.
-    pub(crate) fn room(&self, now: Instant, peer: PeerAddr) -> usize {
-        let estimate = self.get(peer, RoundTrip::UNKNOWN);
-        let room = estimate.incoming.size().saturating_sub(estimate.requested);
-        if !estimate.is_narrow(now) {
-            return room;
-        }
-        let busy = self.0.iter().map(|kept| &kept.estimate).filter(|other| other.requested > 0);
-        let narrow = busy.filter(|other| other.is_narrow(now) && !other.is_silent());
-        let requested = narrow.map(|other| other.requested).sum();
-        let slowest = (SLOWEST_RATE * estimate.base().as_secs_f32()) as usize;
-        let shared = estimate.incoming.size().max(SHARED_INCOMING).max(slowest);
-        let shared = shared.saturating_sub(requested);
-        // Without any sign of trouble, a path needn't wait for the others.
-        let is_idle = estimate.requested == 0 && !estimate.is_congested(now);
-        room.min(shared).max(if is_idle { MIN_WINDOW } else { 0 })
-    }
-
-    /// The peer with the longest current round trip, among those that `is_eligible`.
-    pub(crate) fn farthest(&self, is_eligible: impl Fn(PeerAddr) -> bool) -> Option<PeerAddr> {
-        let eligible = self.0.iter().filter(|kept| is_eligible(kept.peer));
-        eligible.max_by_key(|kept| kept.estimate.current()).map(|kept| kept.peer)
     }
 
     /// The peer with the shortest current round trip, among those that `is_eligible`.
@@ -410,32 +387,20 @@ impl Estimates {
         self.0.iter().map(|kept| (kept.peer, &kept.estimate))
     }
 
-    /// The peers that are answering in much less than this round trip.
-    pub(crate) fn much_nearer_than(&self, round_trip: Duration) -> impl Iterator<Item = PeerAddr> {
-        let is_nearer = move |kept: &&Kept| {
-            let current = kept.estimate.current().filter(|_| kept.estimate.timeouts == 0);
-            current.is_some_and(|current| is_much_longer(round_trip, current))
-        };
-        self.0.iter().filter(is_nearer).map(|kept| kept.peer)
+    /// Whether any path leaves the local network.
+    pub(crate) fn has_remote(&self) -> bool {
+        self.iter().any(|(_, path)| path.is_remote())
+    }
+
+    /// Whether datagrams beyond the local network have just waited for longer than this.
+    pub(crate) fn has_wait_above(&self, now: Instant, limit: Duration) -> bool {
+        self.iter().any(|(_, path)| path.is_remote() && path.longest_wait(now) > limit)
     }
 
     /// Forgets what is out of date.
     pub(crate) fn handle_interval(&mut self, now: Instant) {
         self.0.retain(|kept| now - kept.used < KEPT_FOR);
         self.0.shrink_to_fit();
-        for kept in self.0.iter_mut().filter(|kept| kept.estimate.has_rested(now)) {
-            kept.estimate.forget_queue(now);
-        }
-    }
-
-    /// A wide path beyond the local network shows that this end is fast, so a new path needn't
-    /// begin with the smallest window (RFC 9040, section 7).
-    fn first_estimate(&self, guess: RoundTrip, now: Instant) -> Estimate {
-        let all = self.0.iter().map(|kept| &kept.estimate);
-        let distant = all.filter(|it| it.is_remote() && it.congested_until == Instant::ZERO);
-        let proven = distant.map(|it| it.incoming.size() / GROWTH).max().unwrap_or(0);
-        let incoming = Window::new(proven.clamp(FIRST_INCOMING, MAX_INHERITED));
-        Estimate { incoming, ..Estimate::new(guess, now) }
     }
 
     fn find(&self, peer: PeerAddr) -> Result<usize, usize> {
@@ -452,16 +417,19 @@ mod tests {
     }
 
     #[test]
-    fn stray_datagrams_are_not_congestion_and_a_longer_route_soon_is_not_either() {
+    fn growing_queue_is_congestion_but_stray_datagrams_and_a_longer_route_are_not() {
         let mut estimate = Estimate::new(RoundTrip::UNKNOWN, Instant::ZERO);
         let mut now = Instant::ZERO;
-        let mut is_congested = |millis| {
-            now = now + ms(100);
-            estimate.sample(now, ms(millis)).is_congested
+        let mut is_congested = |pause, round_trip| {
+            now = now + ms(pause);
+            estimate.sample(now, ms(round_trip)).is_congested
         };
-        assert_eq!([1, 900, 900, 1].map(&mut is_congested), [false; 4]);
-        assert_eq!([300; 4].map(&mut is_congested), [false, false, true, true]);
-        assert_eq!([300; 20].map(&mut is_congested).last(), Some(&false));
+        assert_eq!([1, 900, 900, 1].map(|it| is_congested(10, it)), [false; 4]);
+        assert_eq!([310, 10, 10, 10].map(|pause| is_congested(pause, 300)), [false; 4]);
+        assert_eq!(
+            [360, 420, 480, 540].map(|it| is_congested(70, it)),
+            [false, false, false, true]
+        );
     }
 
     #[test]
@@ -479,25 +447,6 @@ mod tests {
         assert_eq!(timeouts, [200, 200, 400, 800, 1_600, 2_000, 2_000]);
         estimate.answered_in_time(now);
         assert_eq!(estimate.timeout(Duration::ZERO, 0), ms(200));
-    }
-
-    #[test]
-    fn timeouts_return_to_normal_once_a_queue_is_gone() {
-        let peer = std::net::SocketAddr::from(([10, 0, 0, 1], 1)).into();
-        let timeout_after = |samples: &[u64], rest: Duration| {
-            let mut estimates = Estimates::default();
-            let mut now = Instant::ZERO;
-            for millis in samples {
-                now = now + ms(100);
-                estimates.keep(now, peer, RoundTrip::UNKNOWN).sample(now, ms(*millis));
-            }
-            estimates.handle_interval(now + rest);
-            estimates.get(peer, RoundTrip::UNKNOWN).timeout(Duration::ZERO, 0)
-        };
-        assert!(timeout_after(&[700, 700, 1, 1], ms(0)) > ms(700));
-        assert_eq!(timeout_after(&[700, 700, 1, 1, 1], ms(0)), ms(21));
-        assert!(timeout_after(&[50, 700, 700], ms(1_000)) > ms(500));
-        assert_eq!(timeout_after(&[50, 700, 700], ms(5_000)), ms(150));
     }
 
     #[test]

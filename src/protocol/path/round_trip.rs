@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::instant::Instant;
 
 /// An answer must be at least this late to count as lost, however steady the round trips are.
-pub(crate) const MIN_LATENESS: Duration = Duration::from_millis(20);
+pub(super) const MIN_LATENESS: Duration = Duration::from_millis(20);
 /// Samples are capped at this, or at twice the previous one, because an answer may have sat in the
 /// socket during a pause.
 const MAX_SAMPLE: Duration = Duration::from_secs(1);
@@ -46,11 +46,6 @@ impl RoundTrip {
         }
         self.deviation = (self.deviation * 3 + self.mean.abs_diff(sample)) / 4;
         self.mean = (self.mean * 7 + sample) / 8;
-    }
-
-    /// About how long ago the last sample was taken.
-    pub(super) fn age(&self, now: Instant) -> Duration {
-        now - self.next_sample
     }
 
     pub(crate) fn mean(&self) -> Duration {

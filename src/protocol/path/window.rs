@@ -2,8 +2,8 @@
 //!
 //! Random loss says nothing about a link's capacity, so the window follows the delay instead, as in
 //! TCP Vegas (Brakmo, Peterson 1995) and LEDBAT (RFC 6817). Each flight of data shows a rate that
-//! the link can carry, as in BBR (Cardwell et al. 2016). The window grows until a queue forms, and
-//! then shrinks far enough to drain it.
+//! the link can carry, as in BBR (Cardwell et al. 2016). The window grows until this node causes a
+//! queue (see `delay`), and then shrinks far enough to drain it.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::protocol::wire::SAFE_DATAGRAM;
 /// The smallest window in bytes (RFC 9002, section 7.2).
 pub(crate) const MIN_WINDOW: usize = 2 * SAFE_DATAGRAM;
 /// A window grows to at most this many times what has been seen to get through.
-pub(super) const GROWTH: usize = 4;
+const GROWTH: usize = 4;
 /// The share of a link's rate that is used while its queue drains.
 const DRAIN: f32 = 0.75;
 /// How much faster than the last flight the next one is paced, if there was no queue at all.
@@ -20,7 +20,7 @@ const PROBING_GAIN: f32 = 0.5;
 /// The same, while the rate is far below [`SLOWEST_RATE`].
 const RECOVERY_GAIN: f32 = 2.0;
 /// The bytes per second that a link is assumed to carry, until it turns out to be slower.
-pub(super) const SLOWEST_RATE: f32 = 24_000.0;
+const SLOWEST_RATE: f32 = 24_000.0;
 /// The shortest queue that counts as congestion (RFC 6817, section 2.5).
 const TARGET_QUEUE: Duration = Duration::from_millis(100);
 
@@ -37,18 +37,12 @@ pub(crate) struct Flight {
 pub(crate) struct Delays {
     /// The round trip without any queue. For answers on a lossy path, it includes a timeout.
     pub(super) base: Duration,
-    /// How long the end of the flight has waited in queues.
-    pub(crate) queued: Duration,
+    /// The delay that sending less wouldn't shorten.
+    pub(super) foreign: Duration,
+    /// How long the end of the flight has waited behind this node's own traffic.
+    pub(super) queued: Duration,
     /// Whether the queue is too long, and not just for one stray datagram.
-    pub(crate) is_congested: bool,
-}
-
-impl Delays {
-    /// The delays according to a single round trip.
-    pub(super) fn new(base: Duration, round_trip: Duration) -> Delays {
-        let queued = round_trip.saturating_sub(base);
-        Delays { base, queued, is_congested: queued > target_queue(base) }
-    }
+    pub(super) is_congested: bool,
 }
 
 /// How much may be in flight.
@@ -76,7 +70,10 @@ impl Window {
             // Any delay is due to other traffic, and says nothing about the rate.
             return;
         }
-        let rate = flight.bytes as f32 / (flight.span + delays.queued).as_secs_f32();
+        // The queue shows the sending time of every datagram but the first, which passes for foreign.
+        let train = flight.span + delays.queued;
+        let first = train / (flight.bytes / SAFE_DATAGRAM - 1) as u32;
+        let rate = flight.bytes as f32 / (train + first.min(delays.foreign)).as_secs_f32();
         // An underused window must not grow (RFC 9002, section 7.8).
         let most = flight.bytes.saturating_mul(GROWTH);
         // The window is twice what the path holds, because a receiver that asks for one answer at a
@@ -91,11 +88,15 @@ impl Window {
             let gain = if rate < SLOWEST_RATE / 2.0 { RECOVERY_GAIN } else { PROBING_GAIN };
             let higher = rate * (1.0 + gain * emptiness.max(0.0));
             self.rate = if is_first_guess { rate } else { self.rate.max(higher) };
-            self.size =
-                size_for(rate, delays.base + target_queue(delays.base)).clamp(self.size, most);
+            // Foreign delay makes the path longer, but the link may have been at work meanwhile.
+            let proven = flight.bytes as f32 / (train + delays.foreign).as_secs_f32();
+            let time = delays.base + delays.foreign + target_queue(delays.base);
+            self.size = size_for(proven, time).clamp(self.size, most);
         } else if delays.is_congested {
             self.rate = rate * DRAIN;
-            self.size = size_for(self.rate, delays.base).clamp(MIN_WINDOW, most);
+            // A short path holds next to nothing, but may keep an acceptable queue.
+            let time = delays.base.max(TARGET_QUEUE / 2);
+            self.size = size_for(self.rate, time).clamp(MIN_WINDOW, most);
         }
     }
 
@@ -142,7 +143,10 @@ mod tests {
             let sending_time = Duration::from_secs_f32(bytes as f32 / bytes_per_second);
             let queued = sending_time.saturating_sub(span);
             let is_congested = queued > target_queue(base);
-            window.adapt(Flight { bytes, span }, Delays { base, queued, is_congested });
+            window.adapt(
+                Flight { bytes, span },
+                Delays { base, foreign: Duration::ZERO, queued, is_congested },
+            );
             if round >= 4 {
                 longest = longest.max(queued);
                 busy += sending_time;

@@ -15,19 +15,19 @@ use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
-use crate::protocol::path::{Estimate, Path, Sender};
+use crate::protocol::path::{Path, Sender};
 use crate::protocol::state::{Content, Entry, Members, ServedMap, ValueId, is_transient};
 use crate::protocol::transfer::{Transfers, ValueKey};
 use crate::protocol::wire::{
     AnswerLimit, DeltaMessage, Digest, DigestMessage, End, Fetch, Fragment, Message, Packed,
-    Packer, Piece, Pull,
+    Packer, Piece, Pull, Query,
 };
 
 use answer::{Answer, Rest, in_serving_order};
 use budget::Budget;
 use kept::{KEPT_FOR, MAX_KEPT};
 use pages::Pages;
-use reservations::{Audience, Reservations, Subject};
+use reservations::{Claim, Reservations, Subject};
 use snapshots::{Receiver, Snapshots};
 
 /// The maximum number of requests waiting for the send budget. One turn may hold half of them.
@@ -38,14 +38,6 @@ const MAX_ANSWERS: usize = 1_024;
 const MIN_ANSWER: usize = 4;
 /// The limit on the total size of all snapshots, in full maps.
 const SNAPSHOT_MAPS: usize = 4;
-/// An uplink that holds up an answer to a remote member for this long, plus two round trips, is
-/// scarce, whatever its pings say. Like CoDel (RFC 8289), this goes by the time in the queue. The
-/// path to a site has to stay slow for this long too.
-const LONGEST_WAIT: Duration = Duration::from_secs(1);
-/// Reservations shorten the queue, so a short one doesn't show that the uplink has become faster.
-const SCARCE_FOR: Duration = Duration::from_secs(300);
-/// A path is slow if it needs this long per datagram, which makes about 5 Mbit/s.
-const SLOW_GAP_MICROS: u32 = 2_000;
 /// A node counts as overloaded for this long after a request had to wait for the send budget.
 const OVERLOADED_FOR: Duration = Duration::from_secs(1);
 
@@ -100,9 +92,13 @@ impl Request {
         }
     }
 
-    /// Whether the requester has found its path to be slow.
-    fn is_slow(&self) -> bool {
-        self.limit.gap_micros >= SLOW_GAP_MICROS
+    fn claim(&self) -> Claim {
+        Claim { peer: self.path.peer(), subject: self.subject(), limit: self.limit }
+    }
+
+    fn is_routine_comparison(&self) -> bool {
+        let Wanted::Page { query } = &self.wanted else { return false };
+        !self.limit.is_exempt && matches!(Query::decode(query), Ok(Query::Differences { .. }))
     }
 
     /// Whether it asks for so few entries that they take one datagram, just like a refusal.
@@ -153,7 +149,6 @@ pub(crate) struct Server {
     /// The answers that are under way, in the order of their next turns.
     answers: VecDeque<(Request, Answer)>,
     overloaded_until: Instant,
-    scarce_until: Instant,
     reservations: Reservations,
 }
 
@@ -245,11 +240,10 @@ impl Server {
         }
     }
 
-    pub(crate) fn next_deadline(&self, cx: &Context) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let budget = (!self.queued.is_empty()).then(|| self.budget.available_at());
         let answers = self.answers.iter().filter_map(|(_, answer)| answer.next_deadline());
-        let next_datagram = answers.min().filter(|_| cx.uplink.has_room(cx.now));
-        next_datagram.into_iter().chain(budget).min()
+        answers.chain(budget).min()
     }
 
     /// Sends whatever is due.
@@ -258,24 +252,15 @@ impl Server {
         self.begin_queued(cx);
     }
 
-    /// Sends the datagrams that are due, as far as the uplink has room. The answers take turns.
+    /// Sends the datagrams that are due. The answers take turns.
     fn send_answers(&mut self, cx: &mut Context) {
-        while cx.uplink.has_room(cx.now)
-            && let Some(index) = self.answers.iter().position(|(_, answer)| answer.is_due(cx.now))
+        while let Some(index) = self.answers.iter().position(|(_, answer)| answer.is_due(cx.now))
             && let Some((request, mut answer)) = self.answers.remove(index)
         {
-            let path = cx.estimate(request.path.peer());
-            // On a long path, even a fast uplink needs a few round trips to open its window.
-            let longest_wait = LONGEST_WAIT + path.base() * 2;
-            let is_late = answer.next_deadline().is_some_and(|due| cx.now - due > longest_wait);
-            if is_late && path.is_remote() {
-                self.scarce_until = cx.now + SCARCE_FOR;
-            }
             let before = cx.stats.bytes_sent;
             answer.send(cx, &self.snapshots);
             let bytes = cx.stats.bytes_sent - before;
-            cx.uplink.sent(cx.now, request.path.peer(), bytes as usize);
-            self.reservations.extend(cx, &request, bytes as usize);
+            self.reservations.extend(cx, request.claim());
             if !request.limit.is_exempt {
                 self.budget.spend_on_answer(bytes);
             }
@@ -314,8 +299,8 @@ impl Server {
         self.queued.remove(index)
     }
 
-    /// Answers a request now, or tells the sender that it has to wait for the uplink or the send
-    /// budget.
+    /// Answers a request now, or tells the sender that it has to wait for another member or the
+    /// send budget.
     fn accept(&mut self, cx: &mut Context, request: Request) {
         if let Err(holder) = self.reserve(cx, &request) {
             return send_queued(cx, &request.path, request.id, Some(holder));
@@ -346,36 +331,19 @@ impl Server {
     }
 
     /// Fails with the member that is getting the same data, if both copies would cross one slow
-    /// link: this node's uplink, or the way to their site.
+    /// link: this node's uplink, or the way to their site. A few entries are served to anyone.
     fn reserve(&mut self, cx: &Context, request: &Request) -> Result<(), PeerAddr> {
-        // Members also fall behind on a link that is long but fast, and never has a queue. Random
-        // loss can pass for congestion there, so the requester's measurement has to confirm that.
-        let is_slow = |path: &Estimate| {
-            path.had_long_queue(cx.now) || (path.was_congested(cx.now) && request.is_slow())
-        };
-        let has_slow_uplink =
-            cx.has_slow_link && cx.estimates.iter().any(|(_, path)| is_slow(path));
-        // Members that ask for the same data all slow down before the uplink is saturated, and
-        // each then gets too small a part of it. Other pulls are mostly for a few records.
-        let is_scarce = match request.subject() {
-            Subject::Map { .. } => has_slow_uplink || cx.now < self.scarce_until,
-            Subject::SharedKeys { is_urgent } => is_urgent && cx.now < self.scarce_until,
-        };
-        // If a peer answers at once, the slow link is farther away, or this host was only busy.
-        let is_scarce = is_scarce && cx.local_peers().next().is_none();
-        let audience = if is_scarce || cx.uplink.is_saturated(cx.now) {
-            Audience::Everyone
-        } else if request.limit.site != 0 {
-            Audience::Site(request.limit.site)
-        } else {
-            return Ok(());
-        };
-        if request.has_short_answer(cx) {
+        if !self.reservations.apply_to(request.claim()) || request.has_short_answer(cx) {
             return Ok(());
         }
         let is_served = |peer| self.answers.iter().any(|(other, _)| other.path.peer() == peer);
         self.reservations.expire(cx.now, is_served);
-        self.reservations.reserve(cx.now, request, audience)
+        self.reservations.reserve(cx, request.claim())?;
+        // A member that only compares tables hears no announcements, so it would keep renewals out.
+        if request.is_routine_comparison() {
+            self.reservations.release(request.claim());
+        }
+        Ok(())
     }
 
     /// Begins the answer to a request.

@@ -1,5 +1,8 @@
 //! The same data crosses a slow link for only one member at a time. The others are referred to
-//! that member. A few entries are served to anyone.
+//! that member.
+//!
+//! The only trigger is the pace that requests ask for, because the requester is the one who
+//! measures the path.
 
 use std::time::Duration;
 
@@ -7,12 +10,13 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::serve::kept::{KEPT_FOR, MAX_KEPT};
-use crate::protocol::serve::{LONGEST_WAIT, Request};
+use crate::protocol::wire::AnswerLimit;
 
-/// A member keeps its reservations while it uses one part in this many of the uplink.
-const SMALLEST_SHARE: u32 = 8;
-/// One that will pass the data on to its site first gets this many round trips to open its window.
-const SLOW_START: u32 = 4;
+/// A path is slow if it needs this long per datagram, which makes about 5 Mbit/s.
+const SLOW_GAP_MICROS: u32 = 2_000;
+/// It has to stay slow for this long before anyone is turned away, because even a LAN looks slow
+/// while its hosts are busy.
+const EXCLUSIVE_AFTER: Duration = Duration::from_secs(1);
 
 /// What a request is about. Subjects take turns in the order of this type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,24 +27,29 @@ pub(super) enum Subject {
     Map { owner: PeerAddr, is_value: bool, is_transient: bool },
 }
 
-/// The members at the other end of a slow link.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Audience {
-    /// The link is this node's uplink.
-    Everyone,
-    /// The link is somewhere on the way to the members whose requests name this site.
-    Site(u16),
+/// What a request would reserve.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Claim {
+    pub(super) peer: PeerAddr,
+    pub(super) subject: Subject,
+    pub(super) limit: AnswerLimit,
+}
+
+impl Claim {
+    fn is_same(&self, other: Claim) -> bool {
+        self.peer == other.peer && self.subject == other.subject
+    }
+
+    fn is_slow(&self) -> bool {
+        self.limit.gap_micros >= SLOW_GAP_MICROS
+    }
 }
 
 #[derive(Debug)]
 struct Reservation {
-    subject: Subject,
-    audience: Audience,
-    peer: PeerAddr,
+    claim: Claim,
     since: Instant,
     until: Instant,
-    /// Whether others are turned away. A site's path has to stay slow for a while first, because
-    /// even a LAN looks slow while its hosts are busy.
     is_exclusive: bool,
 }
 
@@ -48,60 +57,82 @@ struct Reservation {
 pub(super) struct Reservations(Vec<Reservation>);
 
 impl Reservations {
-    /// Reserves the subject of a request for its sender, or fails with the member that has it.
-    pub(super) fn reserve(
-        &mut self,
-        now: Instant,
-        request: &Request,
-        audience: Audience,
-    ) -> Result<(), PeerAddr> {
-        let subject = request.subject();
-        let peer = request.path.peer();
-        let is_same = |it: &&Reservation| it.subject == subject && it.audience == audience;
-        if let Some(held) = self.0.iter().find(is_same) {
-            return if held.is_exclusive && held.peer != peer { Err(held.peer) } else { Ok(()) };
+    /// Reserves the subject of a slow request for its sender. Fails with the member that has it
+    /// already, if both copies would cross one slow link.
+    pub(super) fn reserve(&mut self, cx: &Context, claim: Claim) -> Result<(), PeerAddr> {
+        // If a peer answers at once, the slow link isn't this node's own.
+        let may_be_own_link = claim.is_slow() && cx.local_peers().next().is_none();
+        let site = claim.limit.site;
+        let conflicts = |held: &&Reservation| {
+            let is_same_site = site != 0 && held.claim.limit.site == site;
+            held.claim.subject == claim.subject && (may_be_own_link || is_same_site)
+        };
+        if let Some(held) = self.0.iter().find(conflicts) {
+            let holder = held.claim.peer;
+            return if held.is_exclusive && holder != claim.peer { Err(holder) } else { Ok(()) };
         }
-        let is_exclusive = audience == Audience::Everyone;
-        if is_exclusive || request.is_slow() {
+        if claim.is_slow() && (may_be_own_link || site != 0) {
             self.0.truncate(MAX_KEPT - 1);
-            self.0.push(Reservation {
-                subject,
-                audience,
-                peer,
-                since: now,
-                until: now,
-                is_exclusive,
-            });
+            self.0.push(Reservation { claim, since: cx.now, until: cx.now, is_exclusive: false });
         }
         Ok(())
     }
 
-    /// Ends the reservations that have run out, unless their member `is_served` right now.
-    pub(super) fn expire(&mut self, now: Instant, is_served: impl Fn(PeerAddr) -> bool) {
-        self.0.retain(|reservation| now <= reservation.until || is_served(reservation.peer));
+    pub(super) fn release(&mut self, claim: Claim) {
+        self.0.retain(|held| !held.claim.is_same(claim));
     }
 
-    /// Extends a member's reservations for the bytes that it has got, but only until its next
-    /// request is overdue.
-    pub(super) fn extend(&mut self, cx: &Context, request: &Request, bytes: usize) {
-        let peer = request.path.peer();
-        for reservation in self.0.iter_mut().filter(|reservation| reservation.peer == peer) {
-            let patience = match reservation.subject {
-                // The next newcomer would have to fetch the table from its beginning.
-                Subject::SharedKeys { is_urgent: true } => KEPT_FOR,
-                _ => cx.estimate(peer).timeout(Duration::ZERO, 0),
-            };
-            if reservation.audience == Audience::Everyone {
-                let is_starting =
-                    cx.now - reservation.since < cx.estimate(peer).round_trip() * SLOW_START;
-                let share = cx.uplink.sending_time(cx.now, bytes) * SMALLEST_SHARE;
-                let earned = if is_starting && request.limit.site != 0 { patience } else { share };
-                reservation.until = (reservation.until.max(cx.now) + earned).min(cx.now + patience);
-            } else if reservation.subject == request.subject() && request.is_slow() {
-                // No other member would be faster, and this node can't see the link's queue.
-                reservation.until = cx.now + patience.max(cx.estimate(peer).congestion_cycle());
-                reservation.is_exclusive = cx.now - reservation.since > LONGEST_WAIT;
-            }
-        }
+    /// Whether [`Reservations::reserve`] could have any effect. On fast links, it can't.
+    pub(super) fn apply_to(&self, claim: Claim) -> bool {
+        claim.is_slow() || !self.0.is_empty()
+    }
+
+    /// Ends the reservations that have run out, unless their member `is_served` right now.
+    pub(super) fn expire(&mut self, now: Instant, is_served: impl Fn(PeerAddr) -> bool) {
+        self.0.retain(|held| now <= held.until || is_served(held.claim.peer));
+    }
+
+    /// Extends a reservation after part of a slow answer, until the next request is overdue.
+    pub(super) fn extend(&mut self, cx: &Context, claim: Claim) {
+        let own = self.0.iter_mut().find(|held| held.claim.is_same(claim));
+        let Some(held) = own.filter(|_| claim.is_slow()) else { return };
+        let cycle = cx.estimate(claim.peer).congestion_cycle();
+        held.until = match claim.subject {
+            // The next newcomer would have to fetch the table from its beginning.
+            Subject::SharedKeys { is_urgent: true } => cx.now + cycle.max(KEPT_FOR),
+            _ => cx.now + cycle,
+        };
+        held.is_exclusive = cx.now - held.since > EXCLUSIVE_AFTER;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether a request is turned away after a slow member of site 1 has been served for 2 s.
+    fn is_turned_away(server_round_trip_ms: u64, gap_micros: u32, site: u16) -> bool {
+        let cx = &mut Context::with_peers(3);
+        let [first, second, nearest] = [0, 1, 2].map(|index| cx.members.alive()[index]);
+        cx.estimate_mut(nearest).sample(Instant::ZERO, Duration::from_millis(server_round_trip_ms));
+        let claim = |peer, gap_micros, site| Claim {
+            peer,
+            subject: Subject::SharedKeys { is_urgent: false },
+            limit: AnswerLimit { gap_micros, site, ..AnswerLimit::default() },
+        };
+        let mut reservations = Reservations::default();
+        assert_eq!(reservations.reserve(cx, claim(first, 30_000, 1)), Ok(()));
+        assert_eq!(reservations.reserve(cx, claim(second, gap_micros, site)), Ok(()));
+        cx.now = cx.now + Duration::from_secs(2);
+        reservations.extend(cx, claim(first, 30_000, 1));
+        reservations.reserve(cx, claim(second, gap_micros, site)) == Err(first)
+    }
+
+    #[test]
+    fn only_members_behind_the_same_slow_link_are_turned_away() {
+        assert!(is_turned_away(1, 0, 1), "they share a site");
+        assert!(is_turned_away(50, 30_000, 0), "the link may be the server's");
+        assert!(!is_turned_away(1, 30_000, 0), "each has its own link");
+        assert!(!is_turned_away(50, 0, 0), "it is fast");
     }
 }

@@ -4,6 +4,7 @@
 //! change spreads as a rumor. `repair` fetches what the rumors have missed or couldn't carry, and
 //! `receipts` finds out whether a peer has everything that this node has.
 
+mod announcements;
 mod pull;
 mod receipts;
 mod repair;

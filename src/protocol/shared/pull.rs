@@ -174,9 +174,9 @@ impl Pull {
         Pull { listing: Some(listing), is_recent, ..Pull::of_records(server) }
     }
 
-    /// Whether the pull would be much better off with another server.
+    /// Whether the pull would be much better off with another server than it has, or is moving to.
     pub(super) fn prefers(&self, cx: &Context, other: PeerAddr) -> bool {
-        let current = cx.estimate(self.server.peer());
+        let current = cx.estimate(self.next_server.unwrap_or(self.server).peer());
         let path = cx.estimate(other);
         // Only trying it can tell how fast an unmeasured path is.
         let is_untried = path.current().is_none() && !path.is_silent();
@@ -260,11 +260,6 @@ impl Pull {
     /// Whether the peer is too busy to answer.
     fn is_queued(&self) -> bool {
         self.requests.is_queued()
-    }
-
-    /// Whether it has been too busy to begin, for as long as a request lasts.
-    pub(super) fn was_turned_away(&self) -> bool {
-        self.is_queued() && !self.requests.is_pending() && self.pages == 0
     }
 
     /// Discards answers that may have sat in the socket during a pause, because their TTLs would be
@@ -446,9 +441,9 @@ impl Pull {
                 return;
             };
             // A longer range has more differing buckets and more keys in each, so the waste grows
-            // with its square. A window of waste takes as long as the query that would avoid it.
+            // with its square. Half a window of waste takes as long as the query that avoids it.
             let window = cx.estimate(self.server.peer()).incoming.size();
-            listing.continue_after(cx, last, (window as f64 / wasted as f64).sqrt());
+            listing.continue_after(cx, last, (window as f64 / 2.0 / wasted as f64).sqrt());
             // Keys are spread evenly, so if most are missing in some buckets, they are in all. That
             // ends when the records are arriving some other way.
             let lacks_most = listing.whole_buckets.contains(&true) && useless * 2 <= items;

@@ -4,7 +4,6 @@
 //! peer whose sum differs, which is anti-entropy in the pull style (Demers et al. 1987, section
 //! 1.3). That is how a newcomer gets the table, and how a partition heals.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use log::Level;
@@ -13,6 +12,7 @@ use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::path::{Path, Sender};
+use crate::protocol::shared::announcements::Announcements;
 use crate::protocol::shared::merge;
 use crate::protocol::shared::pull::{MAX_PULLS, Pull, RecordId, Status};
 use crate::protocol::state::{Members, Table};
@@ -20,8 +20,6 @@ use crate::protocol::wire::{Handover, Heartbeat, Piece, SharedContent, SharedIte
 use crate::stats::Refusal;
 use crate::value::Key;
 
-/// The maximum number of announced records in one pull, so that the peers take turns.
-const RECORDS_PER_PULL: usize = 64;
 /// The maximum number of peers that wait for a comparison.
 const MAX_WAITING: usize = 64;
 /// A joining node lines up at most this many comparisons of its own accord.
@@ -41,16 +39,6 @@ const SILENT_INTERVALS: u32 = 3;
 const SOURCE_INTERVALS: u32 = 30;
 /// After this many unanswered requests, a pull makes way for others.
 const IMPATIENT_AFTER: u32 = 4;
-
-/// A record that a rumor has announced.
-#[derive(Debug)]
-struct Announced {
-    key: Key,
-    id: RecordId,
-    source: Path,
-    /// Whether the key has a TTL, or had one before it expired or was deleted.
-    is_renewal: bool,
-}
 
 /// A peer to compare tables with.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +73,7 @@ struct Running {
 pub(crate) struct Repair {
     /// At most one per peer, and one comparison of the whole table, or records would arrive twice.
     running: Vec<Running>,
-    announced: VecDeque<Announced>,
+    announced: Announcements,
     waiting: Vec<Candidate>,
     /// The peers in line for a routine comparison, oldest difference first. Agreeing with some
     /// peers says nothing about the others, which may have been across a partition.
@@ -127,22 +115,7 @@ impl Repair {
             }
             return;
         }
-        let id = RecordId::of(item);
-        // Any more are left to comparisons.
-        let has_room = self.announced.len() < cx.config.limits.shared_keys();
-        if id.is_missing_from(&cx.table, item.key) && has_room {
-            let is_renewal = cx.table.get(item.key).is_some_and(|old| !old.is_permanent())
-                || cx.table.has_ttl(item.key);
-            let announced =
-                Announced { key: item.key.into(), id, source: cx.source(sender), is_renewal };
-            // A renewal must arrive before the key expires.
-            if is_renewal {
-                self.announced.push_front(announced);
-            } else {
-                self.announced.push_back(announced);
-            }
-            self.has_changed = true;
-        }
+        self.has_changed |= self.announced.add(cx, cx.source(sender), item.key, RecordId::of(item));
     }
 
     /// Compares tables with a peer whose sum differs. Set `is_joining` while a join is under way.
@@ -322,8 +295,7 @@ impl Repair {
 
     /// Whether a peer has announced enough records for the next two pulls.
     pub(crate) fn has_enough_to_pull(&self, peer: PeerAddr) -> bool {
-        let mut announced = self.announced.iter().filter(|it| it.source.peer() == peer);
-        announced.nth(2 * RECORDS_PER_PULL).is_some()
+        self.announced.has_enough_from(peer)
     }
 
     /// Whether the last comparison found more shared keys than fit in this node's memory.
@@ -351,7 +323,7 @@ impl Repair {
             let is_joining = cx.awaits_table && self.first_fetch(cx).is_some();
             while !is_joining
                 && self.running.len() < MAX_PULLS
-                && let Some(pull) = self.take_announced(cx)
+                && let Some(pull) = self.announced.take(cx, self.running.iter().map(|it| &it.pull))
             {
                 self.running.push(Running { pull, candidate: None });
             }
@@ -437,14 +409,11 @@ impl Repair {
         for index in (0..self.running.len()).rev() {
             let is_urgent = self.is_urgent(&self.running[index]);
             let is_in_the_way = self.is_in_the_way(&self.running[index]);
-            let Running { pull, candidate } = &mut self.running[index];
+            let pull = &mut self.running[index].pull;
             if pull.can_be_interrupted() && !cx.awaits_table {
-                put_renewals_first(pull, &mut self.announced, &cx.table);
+                self.announced.put_renewals_first(pull, &cx.table);
             }
-            // A routine comparison leaves a busy peer to those who know what they need from it.
-            let yields = candidate.is_some() && !is_urgent && pull.was_turned_away();
-            let status =
-                if is_in_the_way || yields { Status::Failed } else { pull.advance(cx, is_urgent) };
+            let status = if is_in_the_way { Status::Failed } else { pull.advance(cx, is_urgent) };
             if status != Status::Running {
                 let mut ended = self.running.swap_remove(index);
                 ended.pull.end(cx);
@@ -460,10 +429,10 @@ impl Repair {
         let is_full = self.running.len() >= MAX_PULLS;
         let is_held_up = |it: &Candidate| is_other(&it.path) && (is_full || running.holds_up(it));
         let is_needed =
-            |it: &Announced| is_other(&it.source) && (is_full || running.pull.wants(&it.key));
+            |(path, key): (&Path, &Key)| is_other(path) && (is_full || running.pull.wants(key));
         let mut in_line = self.waiting.iter().chain(self.differences.iter().map(|it| &it.latest));
         running.pull.failures() >= IMPATIENT_AFTER
-            && (in_line.any(is_held_up) || self.announced.iter().any(is_needed))
+            && (in_line.any(is_held_up) || self.announced.next_keys().any(is_needed))
     }
 
     /// Whether a pull is an urgent comparison, or keeps one waiting.
@@ -475,7 +444,7 @@ impl Repair {
         self.has_changed = true;
         let Pull { server, findings, .. } = ended.pull;
         if status == Status::Failed {
-            self.announced.retain(|announced| announced.source.to != server.to);
+            self.announced.forget(&server);
         }
         let Some(candidate) = ended.candidate else { return };
         if candidate.is_whole() || findings.is_over_limit {
@@ -533,27 +502,6 @@ impl Repair {
             self.running.push(Running { pull, candidate: Some(candidate) });
         }
     }
-
-    /// Prepares a pull for the first announced record that can be fetched now, along with others
-    /// from the same peer.
-    fn take_announced(&mut self, cx: &Context) -> Option<Pull> {
-        let mut new: Option<Pull> = None;
-        let mut count = 0;
-        self.announced.retain(|Announced { key, id, source, .. }| {
-            let mut pulls = self.running.iter().map(|running| &running.pull);
-            let has_to_wait = count == RECORDS_PER_PULL
-                || new.as_ref().is_some_and(|new| new.server.to != source.to)
-                || pulls.clone().any(|pull| pull.server.to == source.to)
-                || pulls.any(|pull| pull.wants(key) && pull.is_as_quick_as(cx, source.peer()));
-            if !has_to_wait && id.is_missing_from(&cx.table, key) {
-                new.get_or_insert_with(|| Pull::of_records(*source)).want(key.clone(), *id);
-                count += 1;
-            }
-            has_to_wait
-        });
-        self.announced.shrink_to(self.announced.len() * 4);
-        new
-    }
 }
 
 impl Running {
@@ -583,19 +531,6 @@ impl Candidate {
     fn is_whole(&self) -> bool {
         self.since() == 0
     }
-}
-
-/// Has a pull fetch the renewals that its server has announced, before their keys expire.
-fn put_renewals_first(pull: &mut Pull, announced: &mut VecDeque<Announced>, table: &Table) {
-    let mut count = 0;
-    announced.retain(|Announced { key, id, source, is_renewal }| {
-        let goes_first = *is_renewal && source.to == pull.server.to && count < RECORDS_PER_PULL;
-        if goes_first && id.is_missing_from(table, key) {
-            pull.put_first(key.clone(), *id);
-            count += 1;
-        }
-        !goes_first
-    });
 }
 
 /// Whether a table with this sum is known to have nothing that `table` lacks.

@@ -2,19 +2,11 @@
 
 use crate::config::Limits;
 use crate::instant::Instant;
+use crate::protocol::state::awaited::{Awaited, AwaitedValues, ValueKind};
 use crate::protocol::state::entry::{Content, Entry};
 use crate::protocol::state::sorted::SortedMap;
 use crate::protocol::state::transient::{Omitted, is_transient};
 use crate::value::{Key, MESSAGE_PREFIX, RESERVED_PREFIX, Value};
-
-/// An entry whose value has not arrived.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Awaited {
-    /// The latest entry of the key.
-    pub entry: Entry,
-    /// Any value of this key above this version is newer than anything readers have seen.
-    pub after: u64,
-}
 
 /// The space taken by a set of entries, for the purpose of the limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -59,7 +51,7 @@ pub struct Map {
     entries: SortedMap<Key, Entry>,
     /// The entries whose values have not arrived. Their old values stay in `entries` as stale
     /// entries.
-    awaited: SortedMap<Key, Awaited>,
+    awaited: AwaitedValues,
     /// The number of old values being kept until their replacements arrive.
     replaced_later: usize,
     /// All entries that aren't stale, including awaited entries.
@@ -89,7 +81,7 @@ impl Map {
     /// An empty map whose owner is at version 1.
     pub(crate) const EMPTY: Map = Map {
         entries: SortedMap::new(),
-        awaited: SortedMap::new(),
+        awaited: AwaitedValues::EMPTY,
         replaced_later: 0,
         by_version: SortedMap::new(),
         by_deadline: SortedMap::new(),
@@ -156,9 +148,8 @@ impl Map {
         self.awaited.iter().map(|(key, awaited)| (key, &awaited.entry))
     }
 
-    /// The keys whose values haven't arrived, starting after `last` and wrapping around.
-    pub fn awaited_after(&self, last: &str) -> impl Iterator<Item = (&Key, &Awaited)> + use<'_> {
-        self.awaited.iter_after(last).chain(self.awaited.iter()).take(self.awaited.len())
+    pub(crate) fn awaited_values(&self) -> &AwaitedValues {
+        &self.awaited
     }
 
     /// The entry for a key, if its value hasn't arrived yet.
@@ -168,24 +159,15 @@ impl Map {
 
     /// Whether all values have arrived.
     pub fn has_all_values(&self) -> bool {
-        self.awaited.is_empty()
+        self.awaited.len() == 0
     }
 
     /// Whether any key that had a large value at this version has yet to receive either that value
     /// or a later one. Transient entries don't count.
     pub fn lacks_values_up_to(&self, version: u64) -> bool {
-        self.awaited.iter().any(|(key, it)| it.after < version && !is_transient(key))
-    }
-
-    /// The transient entries whose values haven't arrived, and that expire after `time`.
-    pub(crate) fn awaited_transient(
-        &self,
-        time: Instant,
-    ) -> impl Iterator<Item = (&Key, &Awaited)> {
-        self.awaited
-            .iter_after(MESSAGE_PREFIX)
-            .take_while(|(key, _)| key.starts_with(MESSAGE_PREFIX))
-            .filter(move |(_, awaited)| awaited.entry.deadline > Some(time))
+        let oldest = |kind| self.awaited.by_age(kind, 0).next();
+        let lasting = [ValueKind::Expiring, ValueKind::Permanent];
+        lasting.into_iter().filter_map(oldest).any(|(_, awaited)| awaited.after < version)
     }
 
     /// The transient entries that this copy lacks.
@@ -207,8 +189,8 @@ impl Map {
     /// Stops waiting for transient entries and values that have expired by now.
     pub(crate) fn give_up_on_expired(&mut self, now: Instant) {
         self.omitted.take_if(|omitted| omitted.expires <= now);
-        let awaited = self.awaited_transient(Instant::ZERO);
-        let expired = awaited.filter(|(_, awaited)| awaited.entry.deadline <= Some(now));
+        let awaited = self.awaited.by_deadline(ValueKind::Transient, Instant::ZERO);
+        let expired = awaited.take_while(|(_, awaited)| awaited.entry.deadline <= Some(now));
         for key in expired.map(|(key, _)| key.clone()).collect::<Vec<Key>>() {
             // An older value in the same slot has expired even earlier.
             if self.get(&key).is_none() {
@@ -336,13 +318,13 @@ impl Map {
         self.bytes += entry.bytes(key);
         self.by_version.insert(entry.version, key.clone());
         self.sum = self.sum.wrapping_add(entry.hash(key));
-        self.awaited.insert(key.clone(), Awaited { entry, after });
+        self.awaited.insert(key, Awaited { entry, after });
     }
 
     /// Replaces an awaited key's old value with a newer value that still isn't the latest.
     pub(crate) fn insert_interim(&mut self, key: &Key, entry: Entry) {
-        let Some(awaited) = self.awaited.get_mut(key) else { return };
-        awaited.after = entry.version;
+        let Some((_, awaited)) = self.awaited.remove(key) else { return };
+        self.awaited.insert(key, Awaited { after: entry.version, ..awaited });
         self.take(key);
         self.put(key, Entry { stale: true, ..entry });
         self.replaced_later += 1;
@@ -609,8 +591,9 @@ mod tests {
             let sizes = tombstones.map(|(key, entry)| entry.bytes(key));
             let sizes: Vec<usize> = sizes.collect();
             assert_eq!(self.tombstones, MapSize { keys: sizes.len(), bytes: sizes.iter().sum() });
-            let replaced = self.awaited.keys().filter(|key| self.get(key).is_some());
+            let replaced = self.awaited.iter().filter(|(key, _)| self.get(key).is_some());
             assert_eq!(self.replaced_later, replaced.count());
+            assert_eq!(self.awaited.by_age(ValueKind::Permanent, 0).count(), self.awaited.len());
 
             let all = self.entries.iter().chain(self.awaited());
             assert_eq!(self.bytes, all.map(|(key, entry)| entry.bytes(key)).sum::<usize>());
@@ -627,8 +610,8 @@ mod tests {
             assert!(self.has_stale_of_this_generation || !of_this_run);
             assert!(
                 self.awaited
-                    .keys()
-                    .all(|key| self.entries.get(key).is_none_or(|entry| entry.stale))
+                    .iter()
+                    .all(|(key, _)| self.entries.get(key).is_none_or(|entry| entry.stale))
             );
         }
     }

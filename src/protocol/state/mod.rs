@@ -6,6 +6,7 @@
 mod contact;
 mod entry;
 mod keys;
+mod awaited;
 mod map;
 mod peer;
 mod members;
@@ -19,12 +20,14 @@ mod table;
 mod tombstones;
 mod transient;
 
+pub use awaited::Awaited;
+pub(crate) use awaited::{AwaitedValues, ValueKind};
 pub use contact::Contact;
 #[cfg(feature = "sim")]
 pub use contact::ReplayWindow;
 pub use entry::{Content, Entry, ValueId};
 pub use keys::KeyCache;
-pub use map::{Awaited, Map, MapSnapshot};
+pub use map::{Map, MapSnapshot};
 pub use members::{Members, ServedMap, Span};
 pub use own::{Change, OwnMap};
 pub use peer::{Listed, Peer};
@@ -33,6 +36,8 @@ pub use record::{PROTOCOL_VERSION, Record, Software, Status};
 pub use replica::{Applied, Replica};
 pub(crate) use shared_record::SharedFields;
 pub use shared_record::{Keep, SharedRecord, Stamp};
+#[cfg(all(test, feature = "sim"))]
+pub(crate) use sorted::STEPS;
 pub(crate) use sorted::SortedMap;
 pub use table::{BUCKETS, Table, TableSnapshot};
 pub(crate) use table::{KeyRange, bucket_of};

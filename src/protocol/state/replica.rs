@@ -3,8 +3,9 @@
 
 use crate::config::{Limits, MAX_KEY_BYTES};
 use crate::instant::Instant;
+use crate::protocol::state::awaited::Awaited;
 use crate::protocol::state::entry::{Content, Entry};
-use crate::protocol::state::map::{Awaited, Map};
+use crate::protocol::state::map::Map;
 use crate::protocol::state::own::Change;
 use crate::protocol::state::progress::{Delta, DeltaEntry, Progress};
 use crate::protocol::state::transient::{Omitted, TRANSIENT_TTL, is_transient};

@@ -4,8 +4,21 @@ use std::borrow::Borrow;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use fastrand::Rng;
+
 /// The maximum number of items per chunk.
 const CHUNK: usize = 32;
+
+#[cfg(test)]
+thread_local! {
+    /// Counts searches and visited items, so that tests can tell linear work from quadratic.
+    pub(crate) static STEPS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
+fn count_step() {
+    #[cfg(test)]
+    STEPS.set(STEPS.get() + 1);
+}
 
 /// An ordered map, stored as a list of short sorted vectors.
 ///
@@ -64,6 +77,12 @@ impl<K, V> SortedMap<K, V> {
         self.chunks().last()?.last().map(|(key, _)| key)
     }
 
+    /// Picks a key in constant time. Those in short chunks are a little more likely.
+    pub(crate) fn random_key(&self, rng: &mut Rng) -> Option<&K> {
+        let chunk = rng.choice(self.chunks())?;
+        rng.choice(chunk.iter()).map(|(key, _)| key)
+    }
+
     /// The items with keys at or above `key`.
     pub(crate) fn iter_from<'a, Q: Ord + ?Sized>(
         &'a self,
@@ -110,6 +129,7 @@ impl<K, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
+        count_step();
         // The key belongs in the last chunk that starts at or below it, or else in the first one.
         let Some(later) = self.chunks().get(1..) else { return Place::default() };
         let chunk = later.partition_point(|chunk| chunk[0].0.borrow() <= key);
@@ -122,7 +142,10 @@ impl<K, V> SortedMap<K, V> {
     fn iter_at(&self, place: Place) -> impl Iterator<Item = (&K, &V)> {
         let first = self.chunks().get(place.chunk).map_or(&[][..], |chunk| &chunk[place.index..]);
         let later = self.chunks().iter().skip(place.chunk + 1).flat_map(|chunk| chunk.iter());
-        first.iter().chain(later).map(|(key, value)| (key, value))
+        first.iter().chain(later).map(|(key, value)| {
+            count_step();
+            (key, value)
+        })
     }
 }
 

@@ -141,6 +141,15 @@ impl EntriesTransfer {
         self.buffer.retain(|buffered| is_wanted(buffered.owner));
     }
 
+    /// Drops the maps whose missing entries have arrived in some other way.
+    pub(super) fn drop_complete(&mut self, members: &Members) {
+        self.wanted.retain(|wanted| {
+            let progress = self.scope.progress(members, wanted.owner);
+            progress.in_transfer() || progress.max_version < wanted.goal.max(wanted.announced)
+        });
+        self.buffer.retain(|buffered| self.wanted.iter().any(|it| it.owner == buffered.owner));
+    }
+
     /// The number of datagrams to ask for: one for each missing version, but no more than can be
     /// buffered. A delta that doesn't fit would be dropped, and leave another gap.
     pub(super) fn needed(&self, members: &Members, limits: &Limits) -> usize {

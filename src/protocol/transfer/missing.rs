@@ -2,8 +2,7 @@
 
 use crate::instant::Instant;
 use crate::protocol::path::Path;
-use crate::protocol::state::{Awaited, Map, Progress};
-use crate::protocol::transfer::value::Kind;
+use crate::protocol::state::{Awaited, AwaitedValues, Progress, ValueKind};
 use crate::value::Key;
 
 /// This many bytes of values with a TTL may go ahead of each of their owner's other values.
@@ -33,39 +32,43 @@ pub(super) struct MissingValues {
     /// did, so following the sources rarely leads in a circle, and their promises are worth a wait.
     /// A referral replaces it, and so does the owner while it is sending a value.
     pub(super) source: Path,
-    /// The key that was requested last. Keys take turns too.
-    pub(super) last: Key,
-    /// The bytes of values with a TTL that have been requested since then.
+    /// The bytes of values with a TTL that have been requested ahead of the others.
     pub(super) lead: usize,
     /// When values started waiting to be requested.
     pub(super) since: Option<Instant>,
 }
 
 impl MissingValues {
-    /// Chooses the next value to fetch among those that `may_begin`. The one that expires first
-    /// goes first.
+    /// Chooses the next value to fetch among those that `may_begin`, and whose kind isn't `waiting`.
+    /// The one that expires first goes first, but a transient one has to outlast `earliest_arrival`.
     pub(super) fn next<'a>(
         &mut self,
-        map: &'a Map,
+        values: &'a AwaitedValues,
+        waiting: &[ValueKind],
+        earliest_arrival: Instant,
         may_begin: &dyn Fn(&Key, &Awaited) -> bool,
     ) -> Option<(&'a Key, &'a Awaited)> {
-        let expiring = map.awaited_after("").filter(|(_, it)| it.entry.deadline.is_some());
-        let expiring = expiring.filter(|(key, awaited)| may_begin(key, awaited));
-        let first = expiring.min_by_key(|(_, it)| (it.entry.deadline, it.entry.version));
-        if let Some((_, awaited)) = first
+        let may_begin = |(key, awaited): &(&Key, &Awaited)| may_begin(key, awaited);
+        let first_of = |kind| match kind {
+            _ if waiting.contains(&kind) => None,
+            ValueKind::Transient => values.by_deadline(kind, earliest_arrival).find(may_begin),
+            ValueKind::Expiring => values.by_deadline(kind, Instant::ZERO).find(may_begin),
+            ValueKind::Permanent => values.by_age(kind, 0).find(may_begin),
+        };
+        let expiring = first_of(ValueKind::Expiring);
+        let with_ttl = first_of(ValueKind::Transient).into_iter().chain(expiring);
+        let urgent = with_ttl.min_by_key(|(_, it)| (it.entry.deadline, it.entry.version));
+        if let Some((_, awaited)) = urgent
             && self.lead < EXPIRING_LEAD
         {
             self.lead = self.lead.saturating_add(awaited.entry.value_id().size);
-            return first;
+            return urgent;
         }
-        let has_turn = |(key, awaited): &(&Key, &Awaited)| {
-            Kind::of(key, awaited) != Kind::Transient && may_begin(key, awaited)
-        };
-        let next = map.awaited_after(&self.last).find(has_turn);
-        if let Some((key, _)) = next {
-            self.last = key.clone();
+        let lasting = first_of(ValueKind::Permanent).into_iter().chain(expiring);
+        let oldest = lasting.min_by_key(|(_, awaited)| awaited.after);
+        if oldest.is_some() {
             self.lead = 0;
         }
-        next.or(first)
+        oldest.or(urgent)
     }
 }

@@ -22,7 +22,7 @@ use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::{Awaited, Members, Peer, Progress};
+use crate::protocol::state::{Awaited, Members, Peer, Progress, ValueKind};
 use crate::protocol::wire::{
     AnswerLimit, DIGEST_BYTES, DeltaMessage, End, Piece, UPDATE_DATAGRAMS,
 };
@@ -36,12 +36,10 @@ use missing::{MissingEntries, MissingValues};
 pub(super) use requests::Requests;
 use running::{Share, Step, Target, Transfer};
 pub(super) use value::ValueKey;
-use value::{Kind, ValueTransfer};
+use value::ValueTransfer;
 
 /// The maximum number of concurrent transfers of each kind.
 const MAX_TRANSFERS: usize = 64;
-/// Once this many owners' values need further requests, more would only divide the same rate.
-const MAX_UNFINISHED: usize = 8;
 /// The transfer of a value begins once this many more datagrams may be in flight.
 const ROOM_TO_BEGIN: usize = 2;
 /// A node counts as behind while the data it receives has been missing for longer than this, plus
@@ -96,7 +94,7 @@ impl Transfers {
         // An owner may serve only one member at a time, so `source` could be waiting for this node.
         let from_owner = self.running.iter().find(|it| it.is_getting_value_from(owner));
         let source = from_owner.map_or(source, |transfer| transfer.server);
-        let new = || MissingValues { source, last: "".into(), lead: 0, since: None };
+        let new = || MissingValues { source, lead: 0, since: None };
         let missing = self.values.entry(owner).or_insert_with(new);
         missing.source = source;
         if missing.since.is_none() {
@@ -113,7 +111,8 @@ impl Transfers {
     }
 
     /// Retries abandoned transfers of values and transient entries. If the owner is gone, that is
-    /// only worthwhile for what is transient, because that will never be written again.
+    /// only worthwhile for what is transient, because that will never be written again. Its other
+    /// values get a new source if theirs is gone too.
     pub(super) fn handle_interval(&mut self, cx: &mut Context) {
         let now = cx.now;
         for owner in cx.members.awaiting().collect::<Vec<_>>() {
@@ -125,7 +124,10 @@ impl Transfers {
             let lacks_values = if is_alive {
                 !self.values.contains_key(&owner)
             } else {
-                member.map().awaited_transient(now).next().is_some()
+                let is_orphaned = |it: &MissingValues| !cx.members.is_alive(it.source.peer());
+                let mut transient =
+                    member.map().awaited_values().by_deadline(ValueKind::Transient, now);
+                transient.next().is_some() || self.values.get(&owner).is_some_and(is_orphaned)
             };
             if lacks_values {
                 self.fetch_values(now, owner, source);
@@ -280,7 +282,7 @@ impl Transfers {
     /// Marks this node as behind if a server is answering, but the data is long overdue.
     fn note_lateness(&mut self, cx: &Context, index: usize) {
         let transfer = &self.running[index];
-        let round_trip = cx.estimate(transfer.server.peer()).base();
+        let round_trip = cx.estimate(transfer.server.peer()).unloaded();
         let waited = cx.now - transfer.since.max(self.interrupted);
         if waited > BEHIND_AFTER + round_trip * 4 && !self.is_part_of_join(&cx.members, transfer) {
             // This lasts until the next answer, or the neighbors would send useless changes again.
@@ -388,7 +390,10 @@ impl Transfers {
             requests.has_progressed() || requests.is_queued() || requests.is_unanswered();
         let follows = |other: &mut Transfer| is_leading && other.waits_with(&transfer);
         let mut followers: Vec<Transfer> = self.running.extract_if(.., follows).collect();
-        if let Some(server) = server.or_else(|| self.next_server(cx, &mut transfer)) {
+        let missing = transfer.name().and_then(|name| self.values.get_mut(&name.owner));
+        let source = missing.map(|missing| &mut missing.source);
+        let next = || servers::next(cx, &mut transfer, source, self.helpers.as_mut());
+        if let Some(server) = server.or_else(next) {
             transfer.server = server;
             for follower in &mut followers {
                 follower.server = server;
@@ -437,60 +442,11 @@ impl Transfers {
         }
     }
 
-    /// The server for the next request, if it should change.
-    fn next_server(&mut self, cx: &mut Context, transfer: &mut Transfer) -> Option<Path> {
-        let requests = &transfer.requests;
-        // Only the server that has begun to send a snapshot has the rest of it.
-        let may_move = !transfer.is_outpaced() || !requests.is_served_by(transfer.server.peer());
-        let is_reachable =
-            |it: &PeerAddr| cx.members.is_alive(*it) && !cx.estimate(*it).is_silent();
-        let referral = transfer.referral.take().filter(is_reachable);
-        if let Some(peer) = referral.filter(|_| may_move && requests.is_queued()) {
-            if let Some(missing) = transfer.name().and_then(|name| self.values.get_mut(&name.owner))
-            {
-                missing.source = cx.path_to(peer);
-            }
-            return Some(cx.path_to(peer));
-        }
-        if let Some(ValueKey { owner, .. }) = transfer.name()
-            && let Some(MissingValues { source, .. }) = self.values.get(owner)
-        {
-            if requests.has_waited_in_vain() && cx.members.is_alive(*owner) {
-                // The members that have promised the value may be waiting for each other.
-                return Some(cx.path_to(*owner));
-            }
-            // A member that is busy, or waiting itself, is no better than the source.
-            let is_elsewhere = source.to != transfer.server.to;
-            if requests.is_promised() || (requests.is_queued() && is_elsewhere) {
-                return Some(servers::nearest(cx, *source, *owner));
-            }
-        }
-        let Some(announcer) = transfer.announcer else {
-            return servers::other(cx, transfer, may_move);
-        };
-        let should_ask_announcer = requests.failures().is_some() || requests.has_no_more();
-        if should_ask_announcer {
-            if requests.has_failed()
-                && let Some(helpers) = &mut self.helpers
-            {
-                helpers.remove(transfer.server.peer());
-            }
-            transfer.announcer = None;
-            return Some(announcer);
-        }
-        if transfer.is_outpaced() {
-            return None;
-        }
-        let helper = self.helpers.as_mut()?.next(cx, announcer.peer())?;
-        helpers::path_without_delay(cx, helper)
-    }
-
     /// Sends the next request of a transfer that is waiting, if the path has room for it.
     fn request_if_room(&mut self, cx: &mut Context, index: usize) {
         if self.running[index].requests.is_pending() {
             return;
         }
-        self.running[index].avoid_silent_server(cx);
         let transfer = &self.running[index];
         let peer = transfer.server.peer();
         let room = Requests::room(cx, peer);
@@ -609,21 +565,9 @@ impl Transfers {
         }
     }
 
-    /// The next owner whose value may begin. On narrow paths, it is better to finish a few values
-    /// than to begin many.
+    /// The next owner whose value may begin.
     fn next_turn(&mut self, cx: &Context) -> Option<PeerAddr> {
-        let unfinished = self.running.iter().filter(|it| it.needs_more_pieces(cx.room()));
-        let mut owners = Vec::new();
-        for owner in unfinished.filter_map(Transfer::owner) {
-            if !owners.contains(&owner) {
-                owners.push(owner);
-            }
-        }
-        let is_narrow = |it: &MissingValues| cx.estimate(it.source.peer()).is_narrow(cx.now);
-        let may_begin = |owner: &PeerAddr| {
-            owners.len() < MAX_UNFINISHED || !self.values.get(owner).is_some_and(is_narrow)
-        };
-        let index = self.turns.iter().position(|it| may_begin(it) && !waits_for_join(cx, *it))?;
+        let index = self.turns.iter().position(|owner| !waits_for_join(cx, *owner))?;
         self.turns.remove(index)
     }
 
@@ -638,10 +582,10 @@ impl Transfers {
         // The owner gets its next turn when one of these ends. It may not fill all the slots.
         let is_full = in_flight(running.clone()) >= cx.config.limits.transfer_datagrams / 2;
         let waiting = running.clone().filter(|it| is_full || !it.requests.is_pending());
-        let mut waiting: Vec<Kind> = waiting.filter_map(Transfer::kind).collect();
+        let mut waiting: Vec<ValueKind> = waiting.filter_map(Transfer::kind).collect();
         if is_full {
             // Only one renewal may still begin, because readers would otherwise lose its key.
-            waiting.extend([Kind::Transient, Kind::Permanent]);
+            waiting.extend([ValueKind::Transient, ValueKind::Permanent]);
         }
         let is_running =
             |key: &Key| running.clone().filter_map(Transfer::name).any(|name| name.key == *key);
@@ -655,19 +599,21 @@ impl Transfers {
             cx.now + margin + estimate.time_for(awaited.entry.value_id().size * sharing)
         };
         let may_begin = |key: &Key, awaited: &Awaited| {
-            let kind = Kind::of(key, awaited);
+            let kind = ValueKind::of(key, awaited);
             let is_too_late =
-                || kind == Kind::Transient && awaited.entry.deadline <= Some(arrival(awaited));
-            !waiting.contains(&kind) && !is_too_late() && !is_running(key)
+                || kind == ValueKind::Transient && awaited.entry.deadline <= Some(arrival(awaited));
+            !is_too_late() && !is_running(key)
         };
-        let Some((key, awaited)) = missing.next(member.map(), &may_begin) else {
+        let values = member.map().awaited_values();
+        let Some((key, awaited)) = missing.next(values, &waiting, cx.now + margin, &may_begin)
+        else {
             if waiting.is_empty() {
                 missing.since = None;
             }
             return;
         };
         let name = ValueKey { owner, generation: member.generation(), key: key.clone() };
-        let kind = Kind::of(key, awaited);
+        let kind = ValueKind::of(key, awaited);
         let value = ValueTransfer::new(name, kind, awaited.entry.value_id(), awaited.after);
         let since = missing.since.unwrap_or(cx.now);
         self.begin(cx, Target::Value(value), source, since);
@@ -714,8 +660,12 @@ mod tests {
         estimate.incoming.adapt(Flight { bytes: 1 << 20, span: Duration::ZERO }, delays);
         while transfers.free(&cx.config.limits, Share::Values) > 0 {
             let name = ValueKey { owner, generation: 1, key: "large".into() };
-            let value =
-                ValueTransfer::new(name, Kind::Permanent, ValueId { size: 60_000, hash: 1 }, 0);
+            let value = ValueTransfer::new(
+                name,
+                ValueKind::Permanent,
+                ValueId { size: 60_000, hash: 1 },
+                0,
+            );
             transfers.begin(cx, Target::Value(value), cx.path_to(owner), cx.now);
         }
         assert_eq!(

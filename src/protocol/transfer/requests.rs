@@ -10,10 +10,9 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
-use crate::protocol::path::{Delays, Estimate, Flight, MIN_LATENESS, MIN_WINDOW};
-use crate::protocol::transfer::servers;
+use crate::protocol::path::{Delays, Delivery, Estimate};
 use crate::protocol::wire::{
-    AnswerLimit, End, Fragment, MAX_GAP_MICROS, SAFE_DATAGRAM, UPDATE_DATAGRAMS,
+    AnswerLimit, End, Fragment, MAX_GAP_MICROS, MAX_SITE, SAFE_DATAGRAM, generation_hash, seed_hash,
 };
 
 /// A transfer gives up after this many consecutive requests without progress. It also accepts late
@@ -23,8 +22,6 @@ const MAX_ATTEMPTS: u32 = 10;
 const MAX_PROMISES: u32 = 3;
 /// A transfer tries larger datagrams once it has received this many.
 const LONG_TRANSFER: usize = 64;
-/// Random loss rarely takes half of this many datagrams.
-const LARGE_ANSWER: usize = 8;
 /// Data that is still on its way to the server gets this many of the cluster's timeouts.
 const UPSTREAM_HOPS: u32 = 4;
 /// The additional wait for an answer that the server has queued.
@@ -49,8 +46,8 @@ struct Answer {
     sent: usize,
     /// The delays when the last of those arrived.
     delays: Option<Delays>,
-    /// How long the first datagram has waited in queues.
-    first_queued: Option<Duration>,
+    /// The delays when the first datagram arrived.
+    first_delays: Option<Delays>,
     /// The number of datagrams from earlier answers that have turned up after being presumed lost.
     stragglers: usize,
     /// How it ended, if the last datagram has arrived.
@@ -62,7 +59,7 @@ struct Answer {
     is_refused: bool,
     /// Whether the server will send the data as soon as it has it.
     is_promised: bool,
-    /// Whether the server has the data, but no room for it in its uplink or its send budget.
+    /// Whether the server has the data, but is serving another member or has no send budget.
     is_queued: bool,
 }
 
@@ -132,7 +129,7 @@ pub(crate) struct Requests {
 impl Requests {
     /// How many datagrams the path to a server has room for.
     pub(crate) fn room(cx: &Context, server: PeerAddr) -> usize {
-        cx.estimates.room(cx.now, server) / SAFE_DATAGRAM
+        cx.estimate(server).room() / SAFE_DATAGRAM
     }
 
     /// Begins a request for up to this many datagrams. Returns its ID and its limit. Call
@@ -141,20 +138,10 @@ impl Requests {
         &mut self,
         cx: &mut Context,
         server: PeerAddr,
-        mut datagrams: usize,
+        datagrams: usize,
     ) -> (u32, AnswerLimit) {
         let now = cx.now;
         let id = cx.next_request();
-        let estimate = cx.estimate(server);
-        let is_doubtful = if estimate.is_lossy() {
-            estimate.is_silent()
-        } else {
-            estimate.timeouts() > 0 || estimate.is_narrow(now)
-        };
-        if self.has_failed() && self.is_unanswered() && is_doubtful {
-            // The last answer may still be in a queue, so only probe (RFC 9002, section 6.2.4).
-            datagrams = datagrams.min(UPDATE_DATAGRAMS);
-        }
         self.accepted.truncate(MAX_ATTEMPTS as usize);
         self.accepted.push_front(Request { id, server, sent: Some(now) });
         self.answer = Answer::default();
@@ -173,7 +160,7 @@ impl Requests {
 
         let largest = if self.mtu == Mtu::Large { usize::MAX } else { SAFE_DATAGRAM };
         let size = cx.config.max_datagram.min(largest) as u16;
-        let site = servers::site(cx, server);
+        let site = site(cx, server);
         (id, AnswerLimit { datagrams: datagrams as u16, size, is_exempt: false, gap_micros, site })
     }
 
@@ -318,7 +305,7 @@ impl Requests {
             let sample = waited.saturating_sub(offset).max(estimate.base().min(waited));
             let delays = *delays.get_or_insert_with(|| estimate.sample(now, sample));
             self.answer.delays = Some(delays);
-            self.answer.first_queued.get_or_insert(delays.queued);
+            self.answer.first_delays.get_or_insert(delays);
         }
         let gap = pending.gap;
         self.answer.add(fragment, size);
@@ -363,54 +350,29 @@ impl Requests {
         let estimate = cx.estimate_mut(pending.server);
         if let Some(delays) = self.answer.delays {
             estimate.answered_in_time(now);
-            self.adapt_window(estimate, &pending, delays);
+            estimate.answered(&self.delivery(&pending, estimate.delivered, delays));
             if estimate.is_congested(now) && self.answer.count > 1 {
                 cx.downlink_full_until = now + estimate.congestion_cycle();
             }
         } else if self.is_unanswered() && self.deadline <= now {
             estimate.timed_out(now, pending.sent);
-            // Answers of a single datagram can only show an overflow together.
-            let delivered = estimate.delivered.wrapping_sub(pending.delivered);
-            let half = pending.alongside / 2;
-            let is_in_a_crowd = pending.datagrams == 1 && pending.alongside >= LARGE_ANSWER;
-            if is_in_a_crowd && delivered <= half && estimate.has_queue() {
-                estimate.incoming.limit_to(half * SAFE_DATAGRAM);
-            }
         }
         self.attempts < MAX_ATTEMPTS
     }
 
-    fn adapt_window(&self, estimate: &mut Estimate, pending: &Pending, mut delays: Delays) {
-        let Answer { count, sent, stragglers, end, .. } = self.answer;
-        let mut span = pending.gap * (sent as u32 - 1);
-        let mut others = estimate.delivered.wrapping_sub(pending.delivered).saturating_sub(count);
-        if !delays.is_congested {
-            // The smallest window could never grow if it didn't count answers lost at random.
-            others = others.max(pending.alongside.min(MIN_WINDOW / SAFE_DATAGRAM));
-        }
-        if others >= count {
-            // Many small answers share the path, and have been arriving for the whole round trip.
-            span += estimate.base();
-        } else {
-            others = 0;
-        }
-        // Assume that this answer has about as many stragglers as the previous one did.
-        let delivered = (count + stragglers).min(sent);
-        let expected = if end.is_some() { sent } else { pending.datagrams.max(sent) };
-        // The end of the answer may only have been held up.
-        estimate.count_losses(sent - delivered, sent);
-        let has_overflowed = delivered <= expected / 2;
-        // Loss is only this answer's fault if the answer has made a queue grow.
-        let growth = delays.queued.saturating_sub(self.answer.first_queued.unwrap_or_default());
-        delays.is_congested |= (has_overflowed || estimate.is_lossy()) && growth > MIN_LATENESS;
-        // A policer has no queue at all, but lets hardly anything of a burst through.
-        delays.is_congested |= sent >= LARGE_ANSWER && delivered <= sent / 4;
-        let carried = if delays.is_congested { delivered.max(2).min(sent) } else { sent };
-        let bytes = (others + carried) * SAFE_DATAGRAM;
-        let size = estimate.incoming.size();
-        estimate.answered(Flight { bytes, span }, delays);
-        if has_overflowed && expected >= LARGE_ANSWER {
-            estimate.incoming.limit_to(size / 2);
+    /// Describes the last answer. The path has `delivered` this many datagrams in all.
+    fn delivery(&self, pending: &Pending, delivered: usize, last: Delays) -> Delivery {
+        let Answer { count, sent, stragglers, end, first_delays, .. } = self.answer;
+        Delivery {
+            sent,
+            expected: if end.is_some() { sent } else { pending.datagrams.max(sent) },
+            arrived: count,
+            stragglers,
+            others_requested: pending.alongside,
+            others_arrived: delivered.wrapping_sub(pending.delivered).saturating_sub(count),
+            gap: pending.gap,
+            first: first_delays.unwrap_or(last),
+            last,
         }
     }
 
@@ -418,7 +380,7 @@ impl Requests {
     fn measure(&mut self, cx: &mut Context, id: u32) -> Option<Delays> {
         let request = self.accepted.iter_mut().find(|request| request.id == id)?;
         let sent = request.sent.take()?;
-        Some(cx.measure(request.server, cx.now - sent))
+        Some(cx.measure(request.server, sent, Duration::ZERO))
     }
 
     /// Frees the pending request's part of the path's window.
@@ -517,6 +479,24 @@ impl Requests {
     }
 }
 
+/// Names the members that share this node's way to `server`: after their zone if that is one local
+/// network, and otherwise after the lowest of their addresses. Returns 0 if there are none, or if
+/// the server is among them.
+pub(super) fn site(cx: &Context, server: PeerAddr) -> u16 {
+    if cx.estimate(server).is_local() {
+        return 0;
+    }
+    let Some(lowest) = cx.local_peers().next() else { return 0 };
+    let mut paths = cx.estimates.iter();
+    let is_zone_local = paths.all(|(peer, path)| !path.is_remote() || !cx.members.is_near(peer));
+    let hash = match cx.members.own_zone().filter(|_| is_zone_local) {
+        Some(_) if cx.members.is_near(server) => return 0,
+        Some(zone) => seed_hash(zone.as_str()),
+        None => generation_hash(lowest.min(cx.me()), 0),
+    };
+    (hash % u32::from(MAX_SITE)) as u16 + 1
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -541,7 +521,7 @@ mod tests {
         let requests = &mut Requests::default();
         let rounds = [(0, 0), (12, 0), (48, 0), (0, 37), (0, 37)];
         let sizes = rounds.map(|(lost, gap)| round(cx, requests, lost, gap).datagrams);
-        assert_eq!(sizes, [10, 40, 160, 192, 3]);
+        assert_eq!(sizes, [10, 40, 160, 192, 2]);
     }
 
     #[test]

@@ -4,11 +4,10 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::path::Path;
-use crate::protocol::state::{Members, Peer, is_transient};
+use crate::protocol::state::{Members, Peer, ValueKind, is_transient};
 use crate::protocol::transfer::entries::{EntriesTransfer, Scope};
 use crate::protocol::transfer::requests::Requests;
-use crate::protocol::transfer::servers;
-use crate::protocol::transfer::value::{Kind, ValueKey, ValueTransfer};
+use crate::protocol::transfer::value::{ValueKey, ValueTransfer};
 
 #[derive(Debug)]
 pub(super) enum Target {
@@ -87,13 +86,6 @@ impl Transfer {
         matches!(self.target, Target::Value(_))
     }
 
-    /// Whether it is a value that lacks more pieces of `room` bytes than are on their way. One
-    /// whose last request failed doesn't count, because nobody may have it.
-    pub(super) fn needs_more_pieces(&self, room: usize) -> bool {
-        let Target::Value(value) = &self.target else { return false };
-        !self.requests.has_failed() && value.needed(room) > self.requests.in_flight()
-    }
-
     /// Whether this owner is sending one of its own values.
     pub(super) fn is_getting_value_from(&self, owner: PeerAddr) -> bool {
         let Transfer { server, requests, .. } = self;
@@ -103,7 +95,7 @@ impl Transfer {
     }
 
     /// The kind of the value, or `None` for a transfer of entries.
-    pub(super) fn kind(&self) -> Option<Kind> {
+    pub(super) fn kind(&self) -> Option<ValueKind> {
         let Target::Value(value) = &self.target else { return None };
         Some(value.kind)
     }
@@ -112,18 +104,6 @@ impl Transfer {
     pub(super) fn waits_with(&self, other: &Transfer) -> bool {
         let line = |it: &Transfer| (it.kind(), it.owner(), it.server.to);
         self.is_value() && !self.requests.is_pending() && line(self) == line(other)
-    }
-
-    /// Turns to the owner rather than wait for room at a server that has stopped answering, where
-    /// the transfers would time out one after the other.
-    pub(super) fn avoid_silent_server(&mut self, cx: &Context) {
-        let server = self.server.peer();
-        let is_stuck = cx.estimate(server).is_silent() && Requests::room(cx, server) == 0;
-        let is_answering =
-            |it: &PeerAddr| cx.members.is_alive(*it) && !cx.estimate(*it).is_silent();
-        if is_stuck && let Some(owner) = self.owner().filter(is_answering) {
-            self.server = cx.path_to(owner);
-        }
     }
 
     /// Notes that the server has the data, so a transient value wasn't lost with its owner.
@@ -145,12 +125,16 @@ impl Transfer {
         let asks_helper = self.asks_helper();
         let is_due = deadline <= cx.now || (asks_helper && self.requests.has_no_more());
         if let Target::Entries(entries) = &mut self.target {
+            if self.requests.is_queued() {
+                // The member that is being served instead passes the entries on as rumors.
+                entries.drop_complete(&cx.members);
+            }
             let was_shortchanged = entries.was_shortchanged();
             let has_no_more = self.requests.is_complete() || (is_due && was_shortchanged);
             if has_no_more && !asks_helper {
                 let is_stand_in = |owner| was_shortchanged || self.requests.has_asked(owner);
                 entries.retain(|owner| {
-                    servers::is_worth_asking(&cx.members, owner, &self.server, is_stand_in(owner))
+                    is_worth_asking(&cx.members, owner, &self.server, is_stand_in(owner))
                 });
                 return self.owner().map_or(Step::End, |owner| Step::AskOwner(cx.path_to(owner)));
             }
@@ -218,4 +202,16 @@ impl Transfer {
 
 fn is_arriving(members: &Members, owner: PeerAddr) -> bool {
     members.get(owner).is_some_and(Peer::is_arriving)
+}
+
+/// Whether to ask an owner for the rest of its map after `server` has sent everything it has. This
+/// is worthwhile for a map that is arriving for the first time, because under overload, other
+/// members' copies may never be complete. It is also worthwhile if the server `is_stand_in` for the
+/// owner, which may be busy or far away.
+fn is_worth_asking(members: &Members, owner: PeerAddr, server: &Path, is_stand_in: bool) -> bool {
+    let is_incomplete = |member: &Peer| {
+        member.is_arriving() && member.progress().max_version < member.map().owner_version
+    };
+    let can_be_asked = server.peer() != owner && members.is_alive(owner);
+    can_be_asked && (is_stand_in || members.get(owner).is_some_and(is_incomplete))
 }

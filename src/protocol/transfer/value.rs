@@ -8,7 +8,7 @@ use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::Path;
-use crate::protocol::state::{Awaited, Content, Entry, ValueId, is_transient};
+use crate::protocol::state::{Awaited, Content, Entry, ValueId, ValueKind};
 use crate::protocol::transfer::assembly::Assembly;
 use crate::protocol::wire::{AnswerLimit, Fetch, Message, Piece};
 use crate::value::{Key, Value};
@@ -21,31 +21,12 @@ pub(crate) struct ValueKey {
     pub(crate) key: Key,
 }
 
-/// A value waits only behind its owner's values of the same kind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Transient,
-    /// Any other value with a TTL.
-    Expiring,
-    Permanent,
-}
-
-impl Kind {
-    pub(super) fn of(key: &str, awaited: &Awaited) -> Kind {
-        match awaited.entry.deadline {
-            _ if is_transient(key) => Kind::Transient,
-            Some(_) => Kind::Expiring,
-            None => Kind::Permanent,
-        }
-    }
-}
-
 /// Fetches a key's value. The server chooses which version to send, and the transfer then sticks
 /// with it, even if the owner overwrites it.
 #[derive(Debug)]
 pub(super) struct ValueTransfer {
     pub(super) name: ValueKey,
-    pub(super) kind: Kind,
+    pub(super) kind: ValueKind,
     value: ValueId,
     /// The version of the value. Before the first piece, the version that it has to exceed.
     version: u64,
@@ -54,7 +35,7 @@ pub(super) struct ValueTransfer {
 }
 
 impl ValueTransfer {
-    pub(super) fn new(name: ValueKey, kind: Kind, value: ValueId, version: u64) -> Self {
+    pub(super) fn new(name: ValueKey, kind: ValueKind, value: ValueId, version: u64) -> Self {
         let assembly = Assembly::new(value.size);
         ValueTransfer { name, kind, value, version, deadline: None, assembly }
     }

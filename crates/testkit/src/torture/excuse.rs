@@ -23,6 +23,8 @@ pub enum Excuse {
     /// Rare; seed 86000449 has needed it.
     EarlyMessage,
     UnheardMessage,
+    /// Rare; seed 88000136 with links has needed it.
+    FrozenBeforeKnown,
     /// Counts the trials that chose another writer for this reason.
     LeaseBehindBulkWrite,
     /// Counts the restarts that waited for this reason.

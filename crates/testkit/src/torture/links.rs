@@ -54,6 +54,8 @@ pub(super) enum Trait {
     /// Two members have a round trip of more than a second.
     Long,
     Asymmetric,
+    Jitter,
+    Bursts,
     /// Several members are behind the same links.
     Shared,
     /// At least two other members share a LAN.
@@ -84,6 +86,13 @@ impl Links {
         let mut hosts = vec![Access::default(); members];
         for host in hosts.iter_mut().take(remote) {
             *host = Access::random(slowest_rate, longest_delay, unit * 2, &mut rng);
+        }
+        let mut radio_rng = Draws::new(seed, [u64::MAX, 7]).rng(Purpose::Plan);
+        for host in hosts.iter_mut().take(remote) {
+            host.make_uneven(
+                (unit * 3 / 20).min(longest_delay.saturating_sub(host.uplink.delay)),
+                &mut radio_rng,
+            );
         }
         rng.shuffle(&mut hosts);
         if members > 2 && remote > 1 && rng.u8(..4) == 0 {
@@ -146,12 +155,17 @@ impl Links {
 
     /// The longest round trip between two members while all queues are empty.
     pub(super) fn round_trip(&self) -> Duration {
+        self.worst_pair(transit_time)
+    }
+
+    /// The same without any jitter or bursts.
+    pub(super) fn steady_round_trip(&self) -> Duration {
         self.worst_pair(|link| link.delay)
     }
 
     /// The longest round trip between two members while all queues are full.
     pub(super) fn loaded_round_trip(&self) -> Duration {
-        self.worst_pair(|link| link.delay + drain_time(link))
+        self.worst_pair(|link| transit_time(link) + drain_time(link))
     }
 
     /// How much longer than on a LAN it may take to get this many bytes to every member.
@@ -179,6 +193,8 @@ impl Links {
             (Trait::Slowest, self.rate() <= SLOWEST_RATE as f64),
             (Trait::Long, self.round_trip() > secs(1)),
             (Trait::Asymmetric, self.0.iter().any(|host| host.uplink != host.downlink)),
+            (Trait::Jitter, self.0.iter().any(|host| !host.uplink.jitter.is_zero())),
+            (Trait::Bursts, self.0.iter().any(|host| !host.uplink.gap.is_zero())),
             (Trait::Shared, self.0.iter().any(|host| host.mates > 0)),
             (Trait::BesideLan, on_lan >= 2),
             (Trait::WithoutLan, on_lan == 0),
@@ -210,6 +226,16 @@ impl Access {
         rates.min().map_or(f64::INFINITY, |rate| rate as f64)
     }
 
+    /// Gives two hosts in three jitter or bursts, which delay a datagram by up to `longest`.
+    fn make_uneven(&mut self, longest: Duration, rng: &mut Rng) {
+        let delay = longest / pick(rng, [1, 1, 3]);
+        let burst = delay.mul_f64(pick(rng, [0.1, 1.0, 4.0]));
+        let kind = rng.usize(..3);
+        for link in [&mut self.uplink, &mut self.downlink] {
+            *link = [*link, link.with_jitter(delay), link.with_bursts(burst, delay)][kind];
+        }
+    }
+
     /// Draws links that are slow, long or both.
     fn random(
         slowest_rate: u64,
@@ -239,6 +265,11 @@ fn form_site(hosts: &mut [Access], size: usize) {
     for host in hosts.iter_mut().filter(|host| !host.is_lan()).take(size) {
         *host = *shared.get_or_insert(Access { mates: size as u64 - 1, ..*host });
     }
+}
+
+/// The longest time that a link takes while its queue is empty.
+fn transit_time(link: Link) -> Duration {
+    link.delay + link.jitter + link.gap
 }
 
 /// How long a link takes to send a full queue.

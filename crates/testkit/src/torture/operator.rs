@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use grapevine::internals::{Cause, DnsFaults, Draws, Faults, Instant, Purpose, Scope, Violation};
-use grapevine::{Builder, Config, Error, EventFilter, PeerAddr};
+use grapevine::{Builder, Config, Error, EventFilter, MemberFilter, PeerAddr};
 
 use crate::checker::{Checks, Rule};
 use crate::liar::Liar;
@@ -462,6 +462,7 @@ impl Run<'_> {
             ended: None,
             left_cleanly: false,
             left_in_sync: false,
+            was_frozen_before_known: false,
             wrote_junk: None,
             is_paused: false,
             forgotten: BTreeMap::new(),
@@ -583,7 +584,11 @@ impl Run<'_> {
     fn pause(&mut self, member: usize, clock: SuspendedClock) -> bool {
         let Some(id) = self.members[member].process else { return false };
         self.look(id);
-        self.processes[id].is_paused = true;
+        let process = &mut self.processes[id];
+        process.is_paused = true;
+        let is_unknown =
+            process.forgotten.is_empty() && process.node.members(&MemberFilter::all()).len() == 1;
+        process.was_frozen_before_known |= is_unknown && matches!(clock, SuspendedClock::Stops);
         match clock {
             SuspendedClock::Runs => self.engine().pause(self.processes[id].peer),
             SuspendedClock::Stops => self.engine().sleep(self.processes[id].peer),

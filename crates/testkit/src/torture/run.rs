@@ -103,6 +103,8 @@ pub(super) struct Process {
     /// Whether it left while all members were keeping up with each other.
     pub(super) left_in_sync: bool,
     pub(super) is_paused: bool,
+    /// Whether its clock was stopped before it had met any peer.
+    pub(super) was_frozen_before_known: bool,
     /// When it last put a message without a TTL in its map.
     pub(super) wrote_junk: Option<Instant>,
     /// When it last forgot each of the other processes.

@@ -230,6 +230,9 @@ impl Run<'_> {
         let seems_old = self.may_seem_old(user, sent, |fault| matches!(fault, Fault::Drift(..)));
         let early = seems_old.then_some(Excuse::EarlyMessage);
         let unheard = (user.last_missed >= report_due_after).then_some(Excuse::UnheardMessage);
+        let was_frozen = self.processes[id].was_frozen_before_known
+            && self.may_seem_old(user, sent, stops_a_clock);
+        let frozen = was_frozen.then_some(Excuse::FrozenBeforeKnown);
         let silent = (user.last_missed < Some(sent.at)).then(|| format!("it has lost {sent}"));
 
         // A subscriber stops waiting for a large payload when it forgets the publisher.
@@ -245,7 +248,7 @@ impl Run<'_> {
             || self.was_displaced_on_its_way(number, catching_up)
             || self.may_seem_old(user, sent, stops_a_clock);
         let needless = (!has_reason).then(|| format!("it was within reach, but has lost {sent}"));
-        self.check_unless(unheard.or(early), Rule::NoMessageIsLostSilently, id, silent);
+        self.check_unless(unheard.or(early).or(frozen), Rule::NoMessageIsLostSilently, id, silent);
         self.check_unless(early, Rule::MessagesAreRarelyMissed, id, needless);
     }
 

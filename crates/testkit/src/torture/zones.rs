@@ -112,7 +112,7 @@ impl Run<'_> {
         let is_right = match result {
             Ok(round_trip) => {
                 let mut shortest =
-                    if links.is_one_site() { Duration::ZERO } else { links.round_trip() };
+                    if links.is_one_site() { Duration::ZERO } else { links.steady_round_trip() };
                 // A recorder's copy of the answer doesn't travel between the sites.
                 if !self.torture.plan.has(FaultKind::Recorder) {
                     shortest += self.shortest_round_trip(from.member, to.member);

@@ -25,8 +25,7 @@ fn late_acks_of_a_paused_member_hardly_delay_the_next_failure() {
 #[ignore = "slow"]
 fn detection_is_fast_again_after_congestion() {
     for size in [2, 3, 20] {
-        // With about one seed in six, the last member is still a little late.
-        check(|seed| crash_after_congestion(seed + 10, size));
+        check(|seed| crash_after_congestion(seed, size));
     }
 }
 

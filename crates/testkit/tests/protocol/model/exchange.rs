@@ -118,8 +118,12 @@ impl Source<'_> {
             }
         };
         let generation = asker.replica.progress().generation;
-        let wanted =
-            asker.replica.map().awaited_after("").filter(|_| progress.generation == generation);
+        let wanted = asker
+            .replica
+            .map()
+            .awaited()
+            .filter_map(|(key, _)| Some((key, asker.replica.map().awaits(key)?)))
+            .filter(|_| progress.generation == generation);
         let found = wanted.filter_map(|(key, awaited)| {
             let entry = map.get(key).filter(|entry| {
                 entry.value_id() == awaited.entry.value_id() || entry.version > awaited.after

@@ -253,6 +253,8 @@ fn write_keeps_hiding_a_setting_that_its_writer_never_saw() {
     members[0].shared.set_with("key", "brief", SetOptions::new().ttl(secs(1))).unwrap();
     sim.heal();
     sim.isolate(members[2].node.addr());
+    // The tables may agree before the TTL has ended.
+    sim.run_for(secs(2));
     settle(sim, &members[..2], 0);
     run_jobs(sim, &members[0]);
     sim.heal();

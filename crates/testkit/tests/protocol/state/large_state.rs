@@ -93,7 +93,8 @@ fn newcomer_spreads_its_fetches_over_several_members() {
         let new = join_behind(&mut sim, nodes[0], Faults::NONE);
         assert!(sim.run_until(ms(100), |sim| sim.is_ready(new)).unwrap().is_some());
         let most = nodes.iter().map(|node| received_from(&sim, new, *node)).max();
-        assert!(most < Some(1_200_000), "{most:?} of 3,000,000 bytes came from one member");
+        // The seed serves alone until the other helpers have sent their tokens.
+        assert!(most < Some(1_500_000), "{most:?} of 3,000,000 bytes came from one member");
     }
 }
 

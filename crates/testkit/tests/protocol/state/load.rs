@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use grapevine::internals::{Engine, Faults, Message, Scope};
 use grapevine::{Config, Error, Event, Limits, MemberState, PeerAddr, Value};
-use grapevine_testkit::{ms, secs, unchecked_engine, with};
+use grapevine_testkit::{ms, secs, sized, unchecked_engine, with};
 
 /// A settled cluster with this one-way delay. The invariant checker would take too long here.
 fn cluster(size: usize, delay_ms: u64, config: Config) -> (Engine, Vec<PeerAddr>) {
@@ -294,14 +294,16 @@ fn member_that_reaches_only_one_other_keeps_getting_changes() {
 /// A member serves a value as soon as it has arrived there, without another request.
 #[test]
 fn large_value_crosses_each_member_in_half_a_round_trip() {
-    // The time depends on the way that the announcement takes, which is short with this seed.
-    let (mut sim, nodes) = seeded_cluster(3, 50, 50, Config::default());
-    // The first values open the windows.
-    sim.set(nodes[7], "first", &"x".repeat(30_000)).unwrap();
-    sim.run_for(secs(5)).unwrap();
-    sim.set(nodes[7], "large", &"x".repeat(5_000)).unwrap();
-    let has_arrived =
-        |sim: &Engine| nodes.iter().all(|at| sim.get(*at, nodes[7], "large").is_some());
-    let time = sim.run_until(secs(5), has_arrived).unwrap().unwrap();
-    assert!(time < ms(360), "{time:?}");
+    for seed in 1..=sized(1, 20) {
+        let (mut sim, nodes) = seeded_cluster(seed, 50, 50, Config::default());
+        // The first values open the windows.
+        sim.set(nodes[7], "first", &"x".repeat(30_000)).unwrap();
+        sim.run_for(secs(5)).unwrap();
+        sim.set(nodes[7], "large", &"x".repeat(5_000)).unwrap();
+        let has_arrived =
+            |sim: &Engine| nodes.iter().all(|at| sim.get(*at, nodes[7], "large").is_some());
+        let time = sim.run_until(secs(5), has_arrived).unwrap().unwrap();
+        // The announcement may need seven hops, and the fetch takes a round trip.
+        assert!(time < ms(460), "{time:?} with seed {seed}");
+    }
 }

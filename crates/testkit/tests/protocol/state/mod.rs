@@ -11,5 +11,6 @@ mod searching;
 mod traffic;
 mod transfers;
 mod ttls;
+mod uneven_links;
 mod updates;
 mod zones;

@@ -65,8 +65,6 @@ fn reordered_datagrams_are_not_sent_again() {
     let faults = Faults::NONE.with_reordering(0.3).with_reordering_delay(ms(2));
     let (mut net, owner, at) = pair(far(faults));
     transfer(&mut net, owner, at, "first", 60_000);
-    // The route has just become longer, which at first looks like a queue.
-    net.run_for(secs(3));
     transfer(&mut net, owner, at, "warm", 60_000);
     net.run_for(secs(1));
     let (time, sent) = transfer(&mut net, owner, at, "second", 60_000);

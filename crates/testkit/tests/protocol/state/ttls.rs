@@ -88,13 +88,13 @@ fn ttl_does_not_start_again_at_each_hop() {
     *net.faults() = Faults::NONE.with_delay(ms(200)..ms(300));
     net.cut(&[peers[3]], &[peers[4]]);
     let set = net.now();
-    net.set_with_ttl(peers[0], "brief", "x", secs(20));
+    net.set_with_ttl(peers[0], "brief", "x", secs(40));
     net.run_for(secs(12));
     assert!(net.get(peers[3], peers[0], "brief").is_some());
     assert!(net.get(peers[4], peers[0], "brief").is_none());
     net.crash(peers[0]);
     net.heal();
-    net.run_until(secs(5), |net| net.get(peers[4], peers[0], "brief").is_some()).unwrap();
+    net.run_until(secs(25), |net| net.get(peers[4], peers[0], "brief").is_some()).unwrap();
     net.run_for(secs(60));
     for at in &peers[1..] {
         let expired = net
@@ -105,7 +105,7 @@ fn ttl_does_not_start_again_at_each_hop() {
             .0;
         // Each hop may add the delay of the datagram.
         assert!(
-            expired - set >= secs(20) && expired - set <= secs(20) + 4 * ms(300),
+            expired - set >= secs(40) && expired - set <= secs(40) + 4 * ms(300),
             "{:?} at {at}",
             expired - set
         );

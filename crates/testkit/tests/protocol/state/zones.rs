@@ -210,18 +210,25 @@ fn suspicion_lasts_long_enough_for_a_distant_member() {
         let victim = world.nodes[29];
         world.sim.crash(victim);
         world.sick.insert(victim);
-        let mut suspected_for = [0.0; 29];
+        let is_elsewhere =
+            |node: &PeerAddr| !world.sim.core(*node).unwrap().members().is_near(victim);
+        let elsewhere: Vec<PeerAddr> =
+            world.nodes[..29].iter().copied().filter(is_elsewhere).collect();
+        let mut suspected_for = [0.0; 20];
         for _ in 0..200 {
             world.run(0.05);
-            for (node, time) in world.nodes.iter().zip(&mut suspected_for) {
+            for (node, time) in elsewhere.iter().zip(&mut suspected_for) {
                 if world.sim.core(*node).unwrap().members().get(victim).unwrap().is_suspected() {
                     *time += 0.05;
                 }
             }
         }
         suspected_for.sort_by(f64::total_cmp);
-        let short = suspected_for[3];
-        world.verdict(short > 0.6, format!("nine in ten suspicions last {short:.2} s or more"))
+        let short = suspected_for[2];
+        world.verdict(
+            short > 0.6,
+            format!("nine in ten distant suspicions last {short:.2} s or more"),
+        )
     });
 }
 
