@@ -28,7 +28,6 @@ use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Urgency};
-use crate::protocol::output::Output;
 use crate::protocol::path::Sender;
 use crate::protocol::ring::Ring;
 use crate::protocol::state::Members;
@@ -52,6 +51,8 @@ const EARLY_PER_PERIOD: u32 = 25;
 /// many batch periods, after a burst of [`RARE_BURST`].
 const RARE_PERIODS: u32 = 3;
 const RARE_BURST: u32 = 10;
+/// A node may be overloaded in this many intervals out of 60 without a warning.
+const BRIEF_OVERLOAD: u32 = 4;
 
 /// Passes changes on to other members.
 #[derive(Debug)]
@@ -75,6 +76,7 @@ pub(super) struct Broadcast {
     /// Whether this node is leaving or about to, and might stop before the next batch.
     is_in_a_hurry: bool,
     leave: Option<Leave>,
+    overloads: Limiter,
     warnings: Limiter,
 }
 
@@ -96,6 +98,7 @@ impl Broadcast {
             ids: RumorIds::after(rng.u16(..)),
             is_in_a_hurry: false,
             leave: None,
+            overloads: Limiter::default(),
             warnings: Limiter::default(),
         }
     }
@@ -460,13 +463,16 @@ impl Broadcast {
         }
     }
 
-    pub(super) fn warn_of_overload(&mut self, now: Instant, out: &mut Output) {
-        if self.warnings.allows_once_a_minute(now) {
+    /// Warns if overloads add up. Catching up for a few seconds is no reason to write less.
+    pub(super) fn count_overloaded_interval(&mut self, cx: &mut Context) {
+        let is_brief =
+            self.overloads.allows(cx.now, cx.config.interval * 60 / BRIEF_OVERLOAD, BRIEF_OVERLOAD);
+        if !is_brief && self.warnings.allows_once_a_minute(cx.now) {
             let text = "overloaded: keys are changing faster than this node can fetch the changes \
                         or pass them on, so updates arrive late and intermediate values are \
                         skipped; have the members write less or, if the network can carry more, \
                         raise `send_budget` and `limits.transfer_datagrams`";
-            out.log(Level::Warn, text.to_owned());
+            cx.out.log(Level::Warn, text.to_owned());
         }
     }
 

@@ -191,6 +191,9 @@ impl Core {
 
     /// Does the work that is due once per interval.
     fn handle_interval(&mut self) {
+        if self.is_overloaded() {
+            self.broadcast.count_overloaded_interval(&mut self.cx);
+        }
         let substitute = self.substitute_neighbor();
         let cx = &mut self.cx;
         self.observers.beat(cx);
@@ -690,9 +693,6 @@ impl Core {
             is_pulling: self.repair.has_enough_to_pull(peer),
         };
         self.broadcast.flush(&mut self.cx, &lag);
-        if self.is_overloaded() {
-            self.broadcast.warn_of_overload(now, &mut self.cx.out);
-        }
         self.server.count_rumors(&self.cx, self.cx.stats.bytes_sent - sent);
         if !self.has_left() {
             self.receipts.flush(&mut self.cx, |cx| self.broadcast.nearest_peer(cx));

@@ -18,6 +18,8 @@ const MIN_TOLERANCE: Duration = Duration::from_millis(250);
 const MIN_PROBE_GAP: Duration = Duration::from_millis(10);
 /// How much longer a distant newcomer waits for a member's first heartbeat.
 const NEWCOMER_INTERVALS: u32 = 10;
+/// The longest queue on its own link that an observer allows for.
+const QUEUE_INTERVALS: u32 = 2;
 /// A longer round trip may cross an access link, whose queue can hold up heartbeats.
 pub(super) const DISTANT: Duration = Duration::from_millis(20);
 
@@ -49,8 +51,18 @@ pub(super) struct Probes {
     pub(super) is_confirmed: bool,
     /// Whether another member has answered from afar, so that the way out of this network is open.
     pub(super) is_way_open: bool,
-    /// When other members were first asked.
+    /// When other members were first asked, and when the first of them answered.
     pub(super) asked_others: Option<Instant>,
+    pub(super) others_answered: Option<Instant>,
+}
+
+impl Probes {
+    /// How long even the quickest of the other members has taken to answer, so far. That delay is
+    /// probably on the observer's own link (Lifeguard: Dadgar, Phillips, Currey 2018, section IV).
+    fn own_delay(&self) -> Duration {
+        self.asked_others
+            .map_or(Duration::ZERO, |asked| self.others_answered.unwrap_or(self.last) - asked)
+    }
 }
 
 #[derive(Debug)]
@@ -108,15 +120,18 @@ impl Timeouts {
     /// When to report a member. A confirmed silence is reported early, so that the suspicion ends
     /// just as φ reaches the threshold. But a distant member needs time to answer its probes, or a
     /// single lost heartbeat would make it fail. If only nearby members answer, a queue may be
-    /// holding up the rest, so it gets another interval.
+    /// holding up the rest, so it gets another interval. The wait for a first heartbeat is longer
+    /// anyway.
     pub(super) fn reports_at(&self, silence: &Silence) -> Instant {
         let Probes { first, is_confirmed, is_way_open, .. } = silence.probes;
         let distance = silence.distance.unwrap_or_default();
-        let may_be_queued = distance > DISTANT && !is_way_open;
+        let may_be_queued = silence.counter > 0 && distance > DISTANT && !is_way_open;
         let queue = if may_be_queued { self.interval } else { Duration::ZERO };
         let deadline = self.fails_at(silence) + silence.patience + queue;
         let lead = if is_confirmed { shortest_suspicion(self.interval) } else { Duration::ZERO };
-        (deadline - lead).max(first + distance * 2)
+        let own_delay = silence.probes.own_delay().min(self.interval * QUEUE_INTERVALS);
+        let round_trip = if distance > DISTANT { distance.max(own_delay) } else { distance };
+        (deadline - lead).max(first + round_trip * 2)
     }
 
     /// When φ reaches the threshold, or the first heartbeat is overdue.
@@ -165,5 +180,9 @@ mod tests {
         assert_eq!(times(1), [2_280, 1_980, 1_980]);
         assert_eq!(times(80), [3_280, 2_980, 1_980]);
         assert_eq!(times(1_500), [4_154; 3]);
+
+        let last = Instant::ZERO + Duration::from_secs(9);
+        let unanswered = Probes { asked_others: Some(Instant::ZERO), last, ..alone };
+        assert_eq!([1, 80].map(|it| time_to_report(it, unanswered)), [2_280, 5_154]);
     }
 }

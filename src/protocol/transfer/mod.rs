@@ -447,6 +447,7 @@ impl Transfers {
         if self.running[index].requests.is_pending() {
             return;
         }
+        servers::avoid_silent(cx, &mut self.running[index]);
         let transfer = &self.running[index];
         let peer = transfer.server.peer();
         let room = Requests::room(cx, peer);

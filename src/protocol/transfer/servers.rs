@@ -6,7 +6,7 @@ use crate::protocol::context::Context;
 use crate::protocol::path::{Path, is_much_longer};
 use crate::protocol::state::Members;
 use crate::protocol::transfer::helpers::{Helpers, path_without_delay};
-use crate::protocol::transfer::requests::site;
+use crate::protocol::transfer::requests::{Requests, site};
 use crate::protocol::transfer::running::Transfer;
 
 /// The server for a transfer's next request, if it should change. A value has a `source`, and a
@@ -23,10 +23,10 @@ pub(super) fn next(
     // Only the server that has begun to send a snapshot has the rest of it.
     let may_move = !transfer.is_outpaced() || !requests.is_served_by(server);
 
-    // A busy server names the member that is getting the same data.
-    let is_reachable = |it: &PeerAddr| cx.members.is_alive(*it) && !cx.estimate(*it).is_silent();
-    let referral = transfer.referral.take().filter(is_reachable);
-    if let Some(peer) = referral.filter(|_| may_move && requests.is_queued()) {
+    // A busy server names the member that is getting the same data. That may go on for good, so
+    // even a snapshot isn't worth the wait.
+    let referral = transfer.referral.take().filter(|it| is_answering(cx, *it));
+    if let Some(peer) = referral.filter(|_| requests.is_queued()) {
         if let Some(source) = source {
             *source = cx.path_to(peer);
         }
@@ -76,6 +76,20 @@ pub(super) fn next(
     requests.failures()?;
     let is_owners_turn = is_there(&cx.members, owner) && server != owner;
     if is_owners_turn { Some(cx.path_to(owner)) } else { random(cx, server) }
+}
+
+/// Turns to the owner rather than wait for room at a server that has stopped answering, where the
+/// transfers would time out one after the other.
+pub(super) fn avoid_silent(cx: &Context, transfer: &mut Transfer) {
+    let server = transfer.server.peer();
+    let is_stuck = cx.estimate(server).is_silent() && Requests::room(cx, server) == 0;
+    if is_stuck && let Some(owner) = transfer.owner().filter(|it| is_answering(cx, *it)) {
+        transfer.server = cx.path_to(owner);
+    }
+}
+
+fn is_answering(cx: &Context, peer: PeerAddr) -> bool {
+    cx.members.is_alive(peer) && !cx.estimate(peer).is_silent()
 }
 
 /// Whether the owner is behind the same slow link as a server. A site gets one copy from each of

@@ -5,7 +5,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use grapevine::sim::{Link, Sim};
 use grapevine::{Node, SharedKeys};
-use grapevine_testkit::nodes::{addr, at, cluster, is_whole, live_peers, round_trip};
+use grapevine_testkit::nodes::{addr, at, cluster, is_whole, live_peers, round_trip, start_all};
 use grapevine_testkit::{ms, secs, seeded_rng, sized, unchecked_sim};
 
 /// A LAN, and a site behind one slow link. The site's members come last.
@@ -100,6 +100,35 @@ fn seeds_with_failures<const N: usize>(seeds: u64, sites: [(u8, u64); N]) -> Vec
 #[test]
 fn burst_into_a_long_queue_convicts_nobody() {
     assert_eq!(seeds_with_failures(sized(4, 200), [(1, 32_000), (1, 128_000)]), [0; 0]);
+}
+
+/// Each path begins with a window of its own, and together they fill the queue.
+#[test]
+#[ignore = "slow"]
+fn burst_between_a_slow_member_and_many_others_rarely_convicts_anyone() {
+    for (writers, keys) in [(0..12, 150), (12..13, 1_000)] {
+        let has_failure = |seed: &u64| {
+            let sim = unchecked_sim(*seed);
+            let link = Link::UNLIMITED
+                .with_bytes_per_second(32_000)
+                .with_queue(secs(3))
+                .with_delay(ms(20));
+            sim.set_links(addr(12).into(), link, link);
+            let nodes =
+                start_all(&sim, 13, |it| at(it).seed(addr(0)).zone(format!("zone-{}", it / 2)));
+            sim.run_for(secs(25));
+            for writer in &nodes[writers.clone()] {
+                for key in 0..keys {
+                    writer.set(&key.to_string(), &"x".repeat(200)).unwrap();
+                }
+            }
+            sim.run_for(secs(15));
+            nodes.iter().any(|node| node.stats().failures > 0)
+        };
+        let failed = (1..=20).filter(has_failure).count();
+        println!("{failed} of 20 runs had a failure with the writers {writers:?}");
+        assert!(failed <= 3);
+    }
 }
 
 /// Other members can fill such a link before a node has seen much of the burst, so tier 3 allows for

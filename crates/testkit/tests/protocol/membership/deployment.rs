@@ -135,9 +135,9 @@ fn owners_are_the_same_in_all_releases() {
 #[test]
 #[ignore = "slow"]
 fn join_returns_with_all_maps_while_members_write_and_fail() {
-    // With some of these seeds, transfers are left waiting for the crashed member, or the loss
+    // With some seeds, transfers are left waiting for the crashed member, or the loss
     // makes a link look slow.
-    for seed in sized(15..=40, 1..=100) {
+    for seed in 1..=sized(26, 100) {
         let sim = &checked_sim(seed);
         sim.set_faults(network(0.05));
         let large = "x".repeat(20_000);

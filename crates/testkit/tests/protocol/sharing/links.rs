@@ -220,6 +220,26 @@ fn distant_publisher_that_fills_a_quarter_of_its_link_keeps_its_lease_and_loses_
     assert_eq!(deliveries(&messages), (published, 0));
 }
 
+/// The readers ask for snapshots, but the writer serves only one of them at a time.
+#[test]
+#[ignore = "slow"]
+fn steady_writes_of_a_slow_member_starve_no_reader() {
+    for seed in 1..=3 {
+        let sim = unchecked_sim(seed);
+        put_behind_modem(&sim, 9, ms(40));
+        let nodes = start_all(&sim, 10, |it| builder(it).zone(format!("zone-{}", it / 3)));
+        for number in 0..2_400_u32 {
+            nodes[9].set(&format!("key/{number}"), &"x".repeat(200)).unwrap();
+            sim.run_for(ms(25));
+            // This one was written 30 s ago.
+            let Some(earlier) = number.checked_sub(1_200) else { continue };
+            let has_it =
+                |node: &Node| node.get(nodes[9].addr(), &format!("key/{earlier}")).is_some();
+            assert!(nodes.iter().all(has_it), "key {earlier} with seed {seed}");
+        }
+    }
+}
+
 #[test]
 fn messages_do_not_wait_for_a_slow_publishers_large_values() {
     for size in [100, 2_000] {

@@ -96,6 +96,22 @@ fn light_load_on_an_uneven_link_is_no_overload() {
     }
 }
 
+#[test]
+fn brief_backlog_brings_no_advice_to_write_less() {
+    let sim = unchecked_sim(1);
+    connect_laptop(&sim, WIFI.with_bytes_per_second(250_000));
+    let server = cluster(&sim, 1).remove(0);
+    let laptop = sim.start(member("laptop", LAPTOP)).unwrap();
+    sim.run_for(secs(10));
+    sim.engine().record();
+    for number in 0..8 {
+        server.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+    }
+    assert!(sim.run_until(secs(5), || laptop.stats().overloaded));
+    sim.run_for(secs(10));
+    assert!(!sim.engine().recorded().contains("write less"));
+}
+
 /// Writes a shared key ten times a second. Returns the number of datagrams that the writer sends.
 fn write_for(sim: &Sim, writer: &Node, seconds: u32) -> u64 {
     let before = writer.stats().datagrams_sent;
