@@ -37,8 +37,8 @@ const SHARED_BACKLOG_AFTER: Duration = Duration::from_secs(15);
 /// the interval, because hosts that are short of CPU time would then repeat rumors that weren't
 /// lost.
 const ACK_DELAY: Duration = Duration::from_millis(125);
-/// After congestion, a direct link leaves its changes to the mesh for this long. Skipping individual
-/// batches instead would leave gaps, which its peer would then fetch.
+/// After congestion, a direct link leaves its changes to the mesh for this long. Skipping
+/// individual batches instead would leave gaps, which its peer would then fetch.
 const PAUSE: Duration = Duration::from_secs(10);
 /// The unit of [`Rumor::ack_tenths`].
 const TENTH: Duration = Duration::from_millis(100);
@@ -381,8 +381,8 @@ impl Link {
             self.in_flight -= sent.size;
             estimate.answered_in_time(now);
             estimate.count_losses(0, 1);
-            // A timeout may only be a stall. A rumor is lost once a later one has arrived too (RFC 9002,
-            // section 6.1).
+            // A timeout may only be a stall. A rumor is lost once a later one has arrived too (RFC
+            // 9002, section 6.1).
             self.sent.retain(|other| {
                 let is_lost = !other.is_in_flight() && other.at < sent.at;
                 if is_lost {

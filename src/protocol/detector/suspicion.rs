@@ -68,9 +68,14 @@ pub(super) fn round_with(cx: &Context, peer: PeerAddr) -> Duration {
     shortest_suspicion(cx.config.interval) / ROUNDS + distance(cx, peer).unwrap_or_default()
 }
 
-/// Whether a suspect could be at any distance, and the application doesn't rely on it yet.
-fn is_unmeasured_newcomer(cx: &Context, suspect: PeerAddr) -> bool {
-    !cx.members.is_listed_alive(suspect) && cx.estimate(suspect).current().is_none()
+/// The extension for a suspect that could be at any distance, and that the application doesn't rely
+/// on yet. A doubted one has been probed since it became known, and that time counts.
+fn extension_for_distance(cx: &Context, suspect: PeerAddr) -> Duration {
+    if cx.members.is_listed_alive(suspect) || cx.estimate(suspect).distance().is_some() {
+        return Duration::ZERO;
+    }
+    let doubted = cx.members.get(suspect).filter(|_| cx.members.is_doubted(suspect));
+    LONGEST_ROUND_TRIP.saturating_sub(doubted.map_or(Duration::ZERO, |it| cx.now - it.since()))
 }
 
 impl Suspicions {
@@ -140,13 +145,8 @@ impl Suspicions {
             if suspicion.rounds < ROUNDS {
                 continue;
             }
-            let extension = if is_unmeasured_newcomer(cx, peer) {
-                LONGEST_ROUND_TRIP
-            } else if awake < self.extends_until {
-                EXTENSION
-            } else {
-                Duration::ZERO
-            };
+            let for_outage = if awake < self.extends_until { EXTENSION } else { Duration::ZERO };
+            let extension = for_outage.max(extension_for_distance(cx, peer));
             let extended = *suspicion.rounds_ended.get_or_insert(awake) + extension;
             // The suspect may have turned out to be farther away than the first rounds assumed.
             suspicion.due = extended.max(suspicion.began + round * ROUNDS);
@@ -233,6 +233,15 @@ mod tests {
         let cx = &mut Context::with_peers(2);
         let suspect = cx.members.alive()[0];
         assert_eq!(length(cx, suspect, |_| ()), 2_300);
+    }
+
+    #[test]
+    fn newcomer_that_has_ignored_probes_gets_only_the_rest_of_that_time() {
+        let cx = &mut Context::with_peers(2);
+        let suspect = cx.members.alive()[0];
+        cx.members.set_doubted(suspect, true);
+        cx.now = cx.now + Duration::from_millis(1_500);
+        assert_eq!(length(cx, suspect, |_| ()), 800);
     }
 
     #[test]

@@ -70,7 +70,8 @@ impl Window {
             // Any delay is due to other traffic, and says nothing about the rate.
             return;
         }
-        // The queue shows the sending time of every datagram but the first, which passes for foreign.
+        // The queue shows the sending time of every datagram but the first, which passes for
+        // foreign.
         let train = flight.span + delays.queued;
         let first = train / (flight.bytes / SAFE_DATAGRAM - 1) as u32;
         let rate = flight.bytes as f32 / (train + first.min(delays.foreign)).as_secs_f32();

@@ -244,7 +244,8 @@ fn covering(mut record: SharedRecord, key: &str, old: &SharedRecord) -> SharedRe
 /// Guesses rank by the time that was left when they were made, so a later one can only win if its
 /// deadline is later too.
 pub(super) fn guess_ttls(cx: &mut Context, last_change: u64, downtime: Downtime) {
-    // A guess without a clock only beats the guess that nothing is left, and a correction replaces it.
+    // A guess without a clock only beats the guess that nothing is left, and a correction replaces
+    // it.
     const WITHOUT_CLOCK: u64 = 1;
     for (key, row) in cx.table.rows().clone().iter() {
         let Some(mut ttl) = row.record.ttl(cx.now) else { continue };

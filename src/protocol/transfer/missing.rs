@@ -39,8 +39,9 @@ pub(super) struct MissingValues {
 }
 
 impl MissingValues {
-    /// Chooses the next value to fetch among those that `may_begin`, and whose kind isn't `waiting`.
-    /// The one that expires first goes first, but a transient one has to outlast `earliest_arrival`.
+    /// Chooses the next value to fetch among those that `may_begin`, and whose kind isn't
+    /// `waiting`. The one that expires first goes first, but a transient one has to outlast
+    /// `earliest_arrival`.
     pub(super) fn next<'a>(
         &mut self,
         values: &'a AwaitedValues,

@@ -183,8 +183,9 @@ impl Run<'_> {
         self.check(Rule::OldMessagesAreNotReplayed, id, replayed);
         for skipped in self.lost_messages(id, topic, last.unwrap_or(0)..number) {
             let sent = &self.publications[skipped];
-            // A node learns that its clock has stood still only when it hears that it was suspected,
-            // so that notice may follow later messages. It is checked at the end of the run.
+            // A node learns that its clock has stood still only when it hears that it was
+            // suspected, so that notice may follow later messages. It is checked at the end of the
+            // run.
             let may_report_later =
                 self.may_seem_old(&self.processes[id].topics[topic], sent, stops_a_clock);
             if sent.publisher == publisher && !may_report_later {

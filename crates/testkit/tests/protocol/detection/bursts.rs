@@ -131,8 +131,8 @@ fn burst_between_a_slow_member_and_many_others_rarely_convicts_anyone() {
     }
 }
 
-/// Other members can fill such a link before a node has seen much of the burst, so tier 3 allows for
-/// brief failures.
+/// Other members can fill such a link before a node has seen much of the burst, so tier 3 allows
+/// for brief failures.
 #[test]
 fn burst_on_a_tiny_or_shared_link_convicts_nobody_for_long() {
     let runs = sized(8, 300);

@@ -167,7 +167,8 @@ fn overloaded_member_gets_what_fits_and_keeps_the_publishers_lease() {
     assert_eq!(failures(&members), 0);
 }
 
-/// Whether a lease outlasts its owner's large values and messages, with three members behind modems.
+/// Whether a lease outlasts its owner's large values and messages, with three members behind
+/// modems.
 fn does_slow_publisher_keep_its_lease(seed: u64) -> bool {
     let sim = unchecked_sim(seed);
     for number in 2..5 {
