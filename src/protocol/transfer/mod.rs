@@ -585,8 +585,8 @@ impl Transfers {
         let waiting = running.clone().filter(|it| is_full || !it.requests.is_pending());
         let mut waiting: Vec<ValueKind> = waiting.filter_map(Transfer::kind).collect();
         if is_full {
-            // Only one renewal may still begin, because readers would otherwise lose its key.
-            waiting.extend([ValueKind::Transient, ValueKind::Permanent]);
+            // Only one renewal and one message may still begin, because those would expire.
+            waiting.push(ValueKind::Permanent);
         }
         let is_running =
             |key: &Key| running.clone().filter_map(Transfer::name).any(|name| name.key == *key);

@@ -91,7 +91,10 @@ fn isolated_node_keeps_its_view_for_the_configured_time() {
     net.run_for(secs(20));
     assert!(net.core(nodes[0]).stats().isolated && is_suspected(&net, nodes[0], nodes[1]));
     net.settle();
-    assert_eq!(net.take_events(nodes[0]), [Event::Isolated, Event::Reconnected]);
+    let mut events = net.take_events(nodes[0]);
+    // The peers did report it, and may or may not have told it yet.
+    events.retain(|event| event.kind() != EventKind::ReportedFailed);
+    assert_eq!(events, [Event::Isolated, Event::Reconnected]);
     net.isolate(nodes[0]);
     net.run_for(secs(23));
     assert_eq!(net.listed(nodes[0], MemberState::Failed), nodes[1..]);
