@@ -148,11 +148,12 @@ impl Requests {
 
         let estimate = cx.estimate_mut(server);
         let reserved = datagrams * SAFE_DATAGRAM;
-        let gap = estimate.span_for(reserved) / datagrams as u32;
+        let alongside = estimate.requested / SAFE_DATAGRAM;
+        // Many small answers fill a link just like one large one, so they all count.
+        let gap = estimate.span_for(estimate.requested + reserved) / (alongside + datagrams) as u32;
         let gap_micros = gap.as_micros().min(MAX_GAP_MICROS.into()) as u32;
         let gap = Duration::from_micros(gap_micros.into());
         let delivered = estimate.delivered;
-        let alongside = estimate.requested / SAFE_DATAGRAM;
         estimate.requested += reserved;
         self.pending =
             Some(Pending { server, sent: now, datagrams, gap, reserved, delivered, alongside });
@@ -531,6 +532,14 @@ mod tests {
         let losses = [0, 0, 0, 3, u16::MAX, 0, u16::MAX, u16::MAX, 0];
         let sizes = losses.map(|lost| round(cx, requests, lost, 0).size);
         assert_eq!(sizes, [1_152, 1_152, 1_152, 1_400, 1_400, 1_400, 1_400, 1_400, 1_152]);
+    }
+
+    #[test]
+    fn small_requests_ask_for_the_links_pace_once_they_add_up() {
+        let cx = &mut Context::with_peers(0);
+        round(cx, &mut Requests::default(), 0, 37);
+        let gaps = [(); 4].map(|()| Requests::default().begin(cx, cx.me(), 1).1.gap_micros);
+        assert!(gaps[3] > 10_000, "{gaps:?}");
     }
 
     #[test]

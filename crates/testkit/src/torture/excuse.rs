@@ -15,8 +15,6 @@ pub enum Excuse {
     NoSeedLeft,
     MergeThroughSeed,
     Unreachable,
-    /// Only in tier 3. Rare; the realistic seed 92000013 has needed it.
-    FloodAmongSlowMembers,
     ClockBehind,
     ReplayedHeartbeat,
     /// Counts the returns, after which the checker starts afresh.

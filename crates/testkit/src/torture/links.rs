@@ -143,12 +143,6 @@ impl Links {
         self.0.iter().all(|host| host.mates > 0)
     }
 
-    /// Whether so many members are slow that they have to serve each other, which is tier 3.
-    pub(super) fn are_mostly_slow(&self) -> bool {
-        let slow = self.0.iter().filter(|host| host.rate() < FAST_RATE as f64).count();
-        slow > LARGEST_SITE && slow * 2 > self.0.len()
-    }
-
     /// The lowest rate of any link in bytes per second, which is infinite on a LAN.
     pub(super) fn rate(&self) -> f64 {
         self.0.iter().map(Access::rate).fold(f64::INFINITY, f64::min)

@@ -292,8 +292,6 @@ impl<'a> Cluster<'a> {
         };
         if has_new_failure && (was_cut_off || self.has_outage && lacks_only_slowest()) {
             self.coverage.count(Item::Excuse(Excuse::Unreachable));
-        } else if has_new_failure && self.is_flooded && self.links.are_mostly_slow() {
-            self.coverage.count(Item::Excuse(Excuse::FloodAmongSlowMembers));
         } else if has_new_failure {
             let problem = "it reports a healthy member as failed".to_owned();
             self.check(Rule::NoWrongFailure, member, Some(problem));
