@@ -7,7 +7,8 @@
 //! proximity neighbors in GoCast (Tang, Chang, Ward 2005).
 //!
 //! That gets its own changes out. To get the others' changes in, a node with at most one fast
-//! neighbor also asks two of those members to relay them.
+//! neighbor also asks two of those members to relay them. It does the same for them, because its
+//! fast neighbor may have no other way out.
 
 use std::time::Duration;
 
@@ -85,7 +86,9 @@ impl Direct {
         let candidates = match self {
             Direct::Local(search) => {
                 let relayed_to = search.relayed_to.iter().map(|(peer, _)| (*peer, Role::Relay));
-                let found = search.found.iter().map(|peer| (*peer, Role::Direct));
+                let role =
+                    |peer| if search.relays.contains(peer) { Role::Relay } else { Role::Direct };
+                let found = search.found.iter().map(|peer| (*peer, role(peer)));
                 return relayed_to.chain(found).collect();
             }
             Direct::OtherZones(ring) => ring.successors(),

@@ -50,7 +50,7 @@ pub(super) enum Role {
     Neighbor,
     /// The peer gets only this node's own changes (see `direct`).
     Direct,
-    /// The peer also gets every change that someone is waiting for, because it has asked for them.
+    /// The peer also gets every change that someone is waiting for (see `direct`).
     Relay,
 }
 
