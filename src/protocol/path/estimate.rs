@@ -266,7 +266,9 @@ impl Estimate {
 
     /// The time over which the peer should spread an answer of this size.
     pub(crate) fn span_for(&self, bytes: usize) -> Duration {
-        self.incoming.span_for(bytes, self.turnaround(), self.is_lossy())
+        // A traffic shaper is slow, but adds nothing to the shortest round trip.
+        let round_trip = self.turnaround().max(self.round_trip());
+        self.incoming.span_for(bytes, round_trip, self.is_lossy())
     }
 
     /// How many more bytes this node may ask for.

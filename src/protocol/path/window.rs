@@ -114,10 +114,10 @@ impl Window {
     /// The time over which a flight of this size should be spread, so that it doesn't fill a queue
     /// (RFC 9002, section 7.7). It is a little too short, or the rate could never turn out higher.
     /// If datagrams are being lost, the queue may be too short even for that.
-    pub(super) fn span_for(&self, bytes: usize, base: Duration, is_lossy: bool) -> Duration {
+    pub(super) fn span_for(&self, bytes: usize, round_trip: Duration, is_lossy: bool) -> Duration {
         let sending_time = self.sending_time(bytes);
-        let lead = if is_lossy { sending_time / 16 } else { target_queue(base) / 2 };
-        sending_time.saturating_sub(lead).min(base * 2)
+        let lead = if is_lossy { sending_time / 16 } else { target_queue(round_trip) / 2 };
+        sending_time.saturating_sub(lead).min(round_trip * 2)
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
+use crate::protocol::path::{LOCAL_ROUND_TRIP, is_much_longer};
 use crate::protocol::serve::kept::{KEPT_FOR, MAX_KEPT};
 use crate::protocol::wire::AnswerLimit;
 
@@ -60,8 +61,7 @@ impl Reservations {
     /// Reserves the subject of a slow request for its sender. Fails with the member that has it
     /// already, if both copies would cross one slow link.
     pub(super) fn reserve(&mut self, cx: &Context, claim: Claim) -> Result<(), PeerAddr> {
-        // If a peer answers at once, the slow link isn't this node's own.
-        let may_be_own_link = claim.is_slow() && cx.local_peers().next().is_none();
+        let may_be_own_link = claim.is_slow() && !has_fast_link(cx);
         let site = claim.limit.site;
         let conflicts = |held: &&Reservation| {
             let is_same_site = site != 0 && held.claim.limit.site == site;
@@ -103,6 +103,17 @@ impl Reservations {
             _ => cx.now + cycle,
         };
         held.is_exclusive = cx.now - held.since > EXCLUSIVE_AFTER;
+    }
+}
+
+/// Whether some peer answers at once. Recent answers decide if there are any, because a traffic
+/// shaper looks fast while it is idle.
+fn has_fast_link(cx: &Context) -> bool {
+    let local = cx.local_peers().map(|peer| cx.estimate(peer));
+    let recent = local.filter(|path| path.age(cx.now) < Some(path.congestion_cycle()));
+    match recent.map(|path| path.round_trip()).min() {
+        Some(round_trip) => !is_much_longer(round_trip, LOCAL_ROUND_TRIP),
+        None => cx.local_peers().next().is_some(),
     }
 }
 

@@ -141,11 +141,13 @@ impl EntriesTransfer {
         self.buffer.retain(|buffered| is_wanted(buffered.owner));
     }
 
-    /// Drops the maps whose missing entries have arrived in some other way.
-    pub(super) fn drop_complete(&mut self, members: &Members) {
+    /// Drops the maps whose missing entries have arrived in some other way. A transfer with a
+    /// `referral` would trail a steady writer forever, so it leaves later entries to the next one.
+    pub(super) fn drop_complete(&mut self, members: &Members, referral: Option<PeerAddr>) {
         self.wanted.retain(|wanted| {
             let progress = self.scope.progress(members, wanted.owner);
-            progress.in_transfer() || progress.max_version < wanted.goal.max(wanted.announced)
+            let lacks_later = referral.is_none() && progress.max_version < wanted.goal;
+            progress.in_transfer() || progress.max_version < wanted.announced || lacks_later
         });
         self.buffer.retain(|buffered| self.wanted.iter().any(|it| it.owner == buffered.owner));
     }

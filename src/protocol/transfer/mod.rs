@@ -79,6 +79,9 @@ impl Transfers {
         if !lacks(cx, owner, &progress) {
             return;
         }
+        for transfer in &mut self.running {
+            transfer.note_announcement(cx.now, owner, source.peer());
+        }
         let source = servers::nearest(cx, source, owner);
         let new = MissingEntries { source, progress, is_recent, since: cx.now };
         let missing = self.entries.entry(owner).or_insert(new);
@@ -282,7 +285,9 @@ impl Transfers {
     /// Marks this node as behind if a server is answering, but the data is long overdue.
     fn note_lateness(&mut self, cx: &Context, index: usize) {
         let transfer = &self.running[index];
-        let round_trip = cx.estimate(transfer.server.peer()).unloaded();
+        // A nearby server may only stand in for a distant owner.
+        let to_owner = transfer.owner().map_or(Duration::ZERO, |it| cx.estimate(it).unloaded());
+        let round_trip = cx.estimate(transfer.server.peer()).unloaded().max(to_owner);
         let waited = cx.now - transfer.since.max(self.interrupted);
         if waited > BEHIND_AFTER + round_trip * 4 && !self.is_part_of_join(&cx.members, transfer) {
             // This lasts until the next answer, or the neighbors would send useless changes again.

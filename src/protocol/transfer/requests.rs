@@ -234,6 +234,11 @@ impl Requests {
         self.deadline = now;
     }
 
+    /// Makes the next request due, but still accepts answers to the last one.
+    pub(super) fn stop_waiting(&mut self, now: Instant) {
+        self.deadline = now;
+    }
+
     /// Notes that the server does not have the value. It may promise to send it later.
     pub(super) fn refused(&mut self, cx: &mut Context, fragment: &Fragment) {
         self.measure(cx, fragment.id);

@@ -106,6 +106,14 @@ impl Transfer {
         self.is_value() && !self.requests.is_pending() && line(self) == line(other)
     }
 
+    /// Notes that a peer has more of an owner's entries. If the server has referred this transfer
+    /// to that peer, there is no need to wait any longer.
+    pub(super) fn note_announcement(&mut self, now: Instant, owner: PeerAddr, peer: PeerAddr) {
+        if self.referral == Some(peer) && self.has_entries_of(owner, Scope::All) {
+            self.requests.stop_waiting(now);
+        }
+    }
+
     /// Notes that the server has the data, so a transient value wasn't lost with its owner.
     pub(super) fn note_offer(&self, cx: &mut Context) {
         if let Some(ValueKey { owner, generation, key }) = self.name()
@@ -127,7 +135,7 @@ impl Transfer {
         if let Target::Entries(entries) = &mut self.target {
             if self.requests.is_queued() {
                 // The member that is being served instead passes the entries on as rumors.
-                entries.drop_complete(&cx.members);
+                entries.drop_complete(&cx.members, self.referral);
             }
             let was_shortchanged = entries.was_shortchanged();
             let has_no_more = self.requests.is_complete() || (is_due && was_shortchanged);

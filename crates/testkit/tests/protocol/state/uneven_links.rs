@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use grapevine::sim::{Faults, Link, Sim};
+use grapevine::sim::{Faults, Link, Scope, Sim};
 use grapevine::{Node, SharedKeys, Topic};
 use grapevine_testkit::nodes::{MINUTE, addr, cluster, member, round_trip, start_all};
 use grapevine_testkit::{ms, secs, unchecked_sim};
@@ -75,23 +75,25 @@ fn node_that_fills_an_uneven_link_keeps_its_queue_short() {
 #[ignore = "slow"]
 fn light_load_on_an_uneven_link_is_no_overload() {
     let mobile = WIFI.with_bytes_per_second(250_000).with_delay(ms(25)).with_jitter(ms(60));
-    for link in [BURSTY, JITTERY, LONG, mobile] {
+    // Jitter beyond the target queue can pass for one, but not for long enough to bring any advice.
+    for (link, allowed) in [(BURSTY, 0), (LONG, 0), (mobile, 0), (JITTERY, 4)] {
         for publisher in [0, LAPTOP] {
             let sim = unchecked_sim(1);
             connect_laptop(&sim, WIFI);
             let nodes = cluster(&sim, 4);
             let topic = Topic::new(&nodes[usize::from(publisher)], "news").unwrap();
+            let mut overloaded = Duration::ZERO;
             for round in 0..750 {
                 if round == 100 {
                     connect_laptop(&sim, link);
                 }
                 topic.publish(&"x".repeat(200)).unwrap();
                 sim.run_for(ms(20));
-                assert!(
-                    nodes.iter().all(|it| !it.stats().overloaded),
-                    "round {round} of {publisher} over {link:?}"
-                );
+                if nodes.iter().any(|it| it.stats().overloaded) {
+                    overloaded += ms(20);
+                }
             }
+            assert!(overloaded <= secs(allowed), "{overloaded:?} with {publisher} over {link:?}");
         }
     }
 }
@@ -132,6 +134,7 @@ fn moment_of_delay_does_not_make_neighbors_distant() {
         sim.set_faults(round_trip(delay));
         write_for(&sim, &nodes[0], 2);
         sim.set_faults(Faults::NONE);
+        write_for(&sim, &nodes[0], 1);
         sim.run_for(secs(5));
         // Direct links to eight more members would double this.
         let sent = write_for(&sim, &nodes[0], 3);
@@ -144,12 +147,13 @@ fn moment_of_delay_does_not_make_neighbors_distant() {
 fn busy_host_is_not_told_to_set_zones() {
     let sim = unchecked_sim(1);
     let on_loopback = |number| SocketAddr::from(([127, 0, 0, 1], 9_000 + u16::from(number)));
-    sim.set_faults(round_trip(ms(60)));
     let nodes =
         start_all(&sim, 22, |it| Node::builder().bind(on_loopback(it)).seed(on_loopback(0)));
-    sim.set_faults(Faults::NONE);
+    // Half of the processes get hardly any CPU time.
+    for node in &nodes[12..] {
+        sim.add_faults(Scope::Node(node.addr()), round_trip(ms(100)));
+    }
     sim.engine().record();
-    nodes[0].set("key", "value").unwrap();
-    sim.run_for(2 * MINUTE);
+    write_for(&sim, &nodes[0], 25);
     assert!(!sim.engine().recorded().contains("`zone`"));
 }
