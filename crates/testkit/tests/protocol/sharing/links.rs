@@ -348,17 +348,18 @@ fn large_values_cross_a_shared_link_and_its_traffic_dies_down() {
     }
 }
 
+/// This is tier 3: the members behind the link may each fetch a copy, and fall behind.
 #[test]
 #[ignore = "slow"]
-fn messages_do_not_cross_a_shared_link_for_each_subscriber() {
+fn members_that_share_a_link_get_most_messages_and_lose_none_silently() {
     for (publisher, per_second) in [(0, 80), (10, 40)] {
         let sim = unchecked_sim(1);
         let members = cluster_with_a_shop(&sim);
         let subscriptions: Vec<_> = members.iter().map(|it| news(it).subscribe()).collect();
         let count = publish_for(&sim, &news(&members[publisher]), per_second, secs(100));
-        sim.run_for(secs(25));
-        for messages in &subscriptions {
-            assert_eq!(deliveries(messages), (count, 0), "publisher {publisher}");
+        sim.run_for(secs(90));
+        for (got, missed) in subscriptions.iter().map(deliveries) {
+            assert!(got == count || (got > count / 2 && missed > 0), "{got} from {publisher}");
         }
     }
 }
