@@ -128,7 +128,7 @@ fn write_for(sim: &Sim, writer: &Node, seconds: u32) -> u64 {
 fn moment_of_delay_does_not_make_neighbors_distant() {
     for delay in [ms(40), ms(300)] {
         let sim = unchecked_sim(1);
-        let nodes = cluster(&sim, 16);
+        let nodes = cluster(&sim, 32);
         let usual = write_for(&sim, &nodes[0], 3);
         sim.run_for(secs(10));
         sim.set_faults(round_trip(delay));
