@@ -267,7 +267,8 @@ impl Estimate {
     /// The time over which the peer should spread an answer of this size.
     pub(crate) fn span_for(&self, bytes: usize) -> Duration {
         // A traffic shaper is slow, but adds nothing to the shortest round trip.
-        let round_trip = self.turnaround().max(self.round_trip());
+        let shaped = if self.is_remote() { Duration::ZERO } else { self.round_trip() };
+        let round_trip = self.turnaround().max(shaped);
         self.incoming.span_for(bytes, round_trip, self.is_lossy())
     }
 

@@ -61,7 +61,7 @@ impl Reservations {
     /// Reserves the subject of a slow request for its sender. Fails with the member that has it
     /// already, if both copies would cross one slow link.
     pub(super) fn reserve(&mut self, cx: &Context, claim: Claim) -> Result<(), PeerAddr> {
-        let may_be_own_link = claim.is_slow() && !has_fast_link(cx);
+        let may_be_own_link = claim.is_slow() && may_have_slow_link(cx, claim.subject);
         let site = claim.limit.site;
         let conflicts = |held: &&Reservation| {
             let is_same_site = site != 0 && held.claim.limit.site == site;
@@ -106,15 +106,16 @@ impl Reservations {
     }
 }
 
-/// Whether some peer answers at once. Recent answers decide if there are any, because a traffic
-/// shaper looks fast while it is idle.
-fn has_fast_link(cx: &Context) -> bool {
+/// Whether no peer answers at once. Late answers from local peers may mean that this node is behind
+/// a traffic shaper, or that they are. That guess is only worth making for entries, which a member
+/// passes on as they arrive.
+fn may_have_slow_link(cx: &Context, subject: Subject) -> bool {
     let local = cx.local_peers().map(|peer| cx.estimate(peer));
     let recent = local.filter(|path| path.age(cx.now) < Some(path.congestion_cycle()));
-    match recent.map(|path| path.round_trip()).min() {
-        Some(round_trip) => !is_much_longer(round_trip, LOCAL_ROUND_TRIP),
-        None => cx.local_peers().next().is_some(),
-    }
+    let quickest = recent.map(|path| path.round_trip()).min();
+    let seems_shaped = quickest.is_some_and(|it| is_much_longer(it, LOCAL_ROUND_TRIP));
+    let is_for_entries = matches!(subject, Subject::Map { is_value: false, .. });
+    cx.local_peers().next().is_none() || (seems_shaped && is_for_entries)
 }
 
 #[cfg(test)]
