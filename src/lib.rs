@@ -198,7 +198,7 @@ pub use config::{Config, DEFAULT_PORT, DetectorConfig, Limits};
 pub use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 pub use error::Error;
 pub use event::{Event, EventFilter, EventKind};
-pub use member::{Member, MemberState, Name, ParsePeerAddrError, PeerAddr};
+pub use member::{Member, MemberState, Name, ParsePeerAddrError, PathStats, PeerAddr};
 pub use node::{
     Builder, Candidates, Change, Entry, Extension, Health, Iter, MemberFilter, Node, SetOptions,
     Update, Watch, WeakNode,

@@ -424,6 +424,10 @@ pub struct Member {
     /// The suspicion level φ, or `None` if this node isn't one of the member's observers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub phi: Option<f64>,
+    /// What this node has measured about its path to the member. `None` if it has no measurement,
+    /// or the member has failed or left.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub path: Option<PathStats>,
     /// The latest version of the member's map that has reached this node.
     pub version: u64,
     /// How many of the member's keys this node can read, not counting reserved keys.
@@ -438,6 +442,49 @@ pub struct Member {
     pub protocol_min: u8,
     /// The newest protocol version that the member supports.
     pub protocol_max: u8,
+}
+
+/// Measurements of the network path from this node to a peer, as found in [`Member::path`].
+///
+/// They come from traffic that the node sends anyway, so it only has them for the peers that it has
+/// dealt with in the last five minutes. Use [`Node::ping`](crate::node::Node::ping) for any other.
+/// They are meant for diagnosis, and how they are derived may change in any release.
+///
+/// When serialized, the durations become `rtt_ms` and `min_rtt_ms`, which have fractions, and
+/// `age_ms`.
+///
+/// ```
+/// # let node = grapevine::Node::builder().start()?;
+/// for member in node.members(&grapevine::MemberFilter::alive()) {
+///     if let Some(path) = member.path.filter(|path| path.congested) {
+///         println!("{} takes {:?} instead of {:?}", member.name, path.rtt, path.min_rtt);
+///     }
+/// }
+/// # Ok::<(), grapevine::Error>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct PathStats {
+    /// The smoothed round-trip time (RFC 9002, section 5.3). It includes waiting in queues, and for
+    /// the CPU at either end.
+    #[serde(rename = "rtt_ms", serialize_with = "fractional_milliseconds")]
+    pub rtt: Duration,
+    /// The shortest recent round-trip time, which is never more than `rtt`.
+    #[serde(rename = "min_rtt_ms", serialize_with = "fractional_milliseconds")]
+    pub min_rtt: Duration,
+    /// Whether the path has shown signs of a long or overflowing queue in the last few seconds, in
+    /// either direction, and whoever has filled it.
+    pub congested: bool,
+    /// The time since the latest measurement.
+    #[serde(rename = "age_ms", serialize_with = "milliseconds")]
+    pub age: Duration,
+}
+
+fn fractional_milliseconds<S: Serializer>(
+    time: &Duration,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.serialize_f64(time.as_micros() as f64 / 1_000.0)
 }
 
 /// Writes a duration in milliseconds, rounded up.

@@ -99,6 +99,11 @@ typedef struct gv_member {
     int duplicate;       /* 1 if another member had its name first, otherwise 0 */
     const char *name;    /* the member's name, or its address if it has none */
     const char *zone;    /* the member's zone, or NULL if it has none */
+    /* The network path to the member. If this node hasn't measured it lately, the times are -1. */
+    double rtt;          /* the smoothed round-trip time */
+    double min_rtt;      /* the shortest recent round-trip time */
+    int64_t path_age;    /* the time since the latest measurement */
+    int congested;       /* 1 if the path has just had a long or overflowing queue, otherwise 0 */
 } gv_member;
 
 /*

@@ -482,6 +482,18 @@ declare namespace Gossip {
     initial(options?: { timeout?: number }): Promise<E[]>
   }
 
+  /** Measurements of the network path to a member. */
+  interface PathStats {
+    /** The smoothed round-trip time. */
+    rtt_ms: number
+    /** The shortest recent round-trip time. */
+    min_rtt_ms: number
+    /** Whether the path has just had a long or overflowing queue. */
+    congested: boolean
+    /** The time since the latest measurement. */
+    age_ms: number
+  }
+
   interface Member {
     peer: string
     name: string
@@ -494,6 +506,8 @@ declare namespace Gossip {
     generation: number
     since_ms: number
     phi?: number
+    /** Missing unless the agent has measured its path to the member lately. */
+    path?: PathStats
     last_heartbeat_ms?: number
     version: number
     keys: number

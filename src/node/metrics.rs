@@ -25,6 +25,17 @@ impl Node {
     }
 }
 
+/// Summarizes the paths to live peers, because a series for each would grow with the cluster.
+fn write_paths(text: &mut Text, members: &[Member]) {
+    let alive = members.iter().filter(|member| member.state == MemberState::Alive);
+    let paths = alive.filter_map(|member| member.path).filter(|path| path.age.as_secs() < 60);
+    let congested = paths.clone().filter(|path| path.congested).count();
+    text.single("congested_paths", "gauge", "Live peers whose path is congested.", congested);
+    let longest = paths.map(|path| path.rtt).max().unwrap_or_default();
+    let help = "Longest smoothed round trip to a live peer measured in the last minute, or 0.";
+    text.single("max_rtt_seconds", "gauge", help, longest.as_secs_f64());
+}
+
 fn write(node: &Node) -> String {
     let stats = node.stats();
     let members = node.members(&MemberFilter::all());
@@ -56,6 +67,7 @@ fn write(node: &Node) -> String {
         "Suspicion level (phi) of each member that this node observes.",
         phi,
     );
+    write_paths(&mut text, &members);
     text.single(
         "own_keys",
         "gauge",

@@ -53,6 +53,10 @@ pub struct gv_member {
     duplicate: c_int,
     name: *const c_char,
     zone: *const c_char,
+    rtt: f64,
+    min_rtt: f64,
+    path_age: i64,
+    congested: c_int,
 }
 
 #[unsafe(no_mangle)]
@@ -297,5 +301,9 @@ fn member_of(info: &Member, texts: &mut Texts) -> gv_member {
         duplicate: c_int::from(info.duplicate),
         name: texts.put(&info.name.to_string()),
         zone: info.zone.as_deref().map_or(std::ptr::null(), |zone| texts.put(zone)),
+        rtt: info.path.map_or(-1.0, |path| path.rtt.as_secs_f64() * 1e3),
+        min_rtt: info.path.map_or(-1.0, |path| path.min_rtt.as_secs_f64() * 1e3),
+        path_age: info.path.map_or(-1, |path| whole_milliseconds(path.age).cast_signed()),
+        congested: c_int::from(info.path.is_some_and(|path| path.congested)),
     }
 }

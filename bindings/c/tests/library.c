@@ -109,6 +109,8 @@ static void keys_and_members_reach_the_other_node(gv_node *first, gv_node *secon
     gv_member **members = gv_members(second, NULL);
     CHECK(members && members[0]->is_self && members[1] && !members[2]);
     CHECK(strcmp(members[1]->peer, gv_addr(first)) == 0 && members[1]->state == GV_ALIVE && members[1]->generation > 0);
+    CHECK(members[0]->rtt == -1 && members[0]->path_age == -1 && !members[0]->congested);
+    CHECK(members[1]->rtt >= members[1]->min_rtt && members[1]->min_rtt >= 0 && members[1]->path_age >= 0);
     gv_free(members);
 
     CHECK(gv_delete(first, "service/web") == 0 && gv_delete(first, "service/web") == 0);

@@ -46,6 +46,7 @@ for (const [kind, open] of Object.entries(KINDS)) {
         assert.deepEqual(owners.map(({ zone }) => zone).sort(), ['eu-b', undefined])
       }
       assert((await node.ping('far', { timeout: TIMEOUT_MS })) > 0)
+      await until('a path is measured', async () => (await node.members()).some(({ path }) => path?.rtt_ms > 0))
       await assert.rejects(node.ping('nobody'), { code: 'unknown_peer' })
     })
 

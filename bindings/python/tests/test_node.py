@@ -86,6 +86,12 @@ def test_zones_spread_owners(node, other):
             assert {it.zone for it in node.owners(key, 2, spread=True)} == {None, "eu-b"}
 
 
+def test_members_have_their_paths(node, other):
+    path = until(lambda: node.members()[1].path)
+    assert 0 <= path.min_rtt <= path.rtt < LONG and 0 <= path.age < LONG
+    assert node.members()[0].path is None
+
+
 def test_ping(node, other):
     assert 0 < node.ping("other", LONG) < LONG
     assert code_of(node.ping, "nobody") == "unknown_peer"

@@ -248,6 +248,10 @@ pub enum Command {
     /// SINCE     how long ago it last changed state or restarted
     ///
     /// With --wide:
+    /// RTT       the smoothed round-trip time from the agent to it
+    /// MIN_RTT   the shortest recent round-trip time
+    /// PATH      ok, congested, or unmeasured if the agent hasn't dealt with it lately
+    /// MEASURED  when the agent last measured the path
     /// PHI       its suspicion level, if the agent is one of its observers
     /// VERSION   the version of its map, which increases with every change
     /// KEYS      the number of keys in its map
@@ -659,7 +663,8 @@ pub struct MembersArgs {
     /// Show the values of these keys.
     #[arg(long, value_name = "KEY", value_delimiter = ',')]
     pub keys: Vec<String>,
-    /// Also show the diagnostic columns: suspicion, map, traffic and software version.
+    /// Also show the diagnostic columns: round trip, congestion, suspicion, map, traffic and
+    /// software version.
     #[arg(long)]
     pub wide: bool,
     #[command(flatten)]

@@ -30,11 +30,11 @@ impl Cell {
     }
 }
 
-/// The style of a member's state.
+/// The style of the state of a member, or of the path to it.
 pub fn state_style(state: &str) -> Style {
     match state {
         "alive" => AnsiColor::Green.on_default(),
-        "joining" | "suspected" | "duplicate" => AnsiColor::Yellow.on_default(),
+        "joining" | "suspected" | "duplicate" | "congested" => AnsiColor::Yellow.on_default(),
         "failed" => AnsiColor::Red.on_default().bold(),
         _ => Style::new().dimmed(),
     }

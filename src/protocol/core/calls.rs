@@ -370,6 +370,7 @@ impl Core {
             since: now - member.map_or(self.joiner.started(), |member| member.since()),
             last_heartbeat: self.last_heartbeat(now, peer),
             phi: self.observers.phi(awake, peer),
+            path: self.cx.estimate(peer).stats(now).filter(|_| self.members().is_alive(peer)),
             version: progress.max_version,
             keys: self.map(peer).map_or(0, |map| map.listed_len(now)),
             bytes_sent: member.map_or(0, |member| member.contact.bytes_sent),

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::instant::Instant;
-use crate::member::PeerAddr;
+use crate::member::{PathStats, PeerAddr};
 use crate::protocol::path::delay::DelayFilter;
 use crate::protocol::path::round_trip::{MIN_LATENESS, RoundTrip};
 use crate::protocol::path::window::{Delays, Flight, MIN_WINDOW, Window, target_queue};
@@ -169,6 +169,17 @@ impl Estimate {
     /// The time since the last sample.
     pub(crate) fn age(&self, now: Instant) -> Option<Duration> {
         self.delay.map(|delay| now - delay.last_arrival())
+    }
+
+    /// What the application gets to see, or `None` before the first sample.
+    pub(crate) fn stats(&self, now: Instant) -> Option<PathStats> {
+        let age = self.age(now)?;
+        let min_rtt = self.base();
+        let rtt = self.round_trip().max(min_rtt);
+        // Unlike the controller, an operator also cares about a queue that others have filled.
+        // Their controllers keep it short, but only stop speeding up at half the target.
+        let has_queue = rtt - min_rtt > target_queue(min_rtt) / 2 && age <= self.congestion_cycle();
+        Some(PathStats { rtt, min_rtt, congested: has_queue || self.is_congested(now), age })
     }
 
     /// Whether further samples may show that the peer is much farther away than it was.

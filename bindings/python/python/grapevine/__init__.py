@@ -17,7 +17,18 @@ from ._options import CallOptions, SendOptions, Settings
 from ._serving import Call, Calls
 from ._sharing import SharedKeys, Topic
 from ._streams import Events, Messages, Pending, SharedWatch, Watch
-from ._types import Answer, Entry, Error, Event, Member, Message, Missed, Service, SharedEntry
+from ._types import (
+    Answer,
+    Entry,
+    Error,
+    Event,
+    Member,
+    Message,
+    Missed,
+    PathStats,
+    Service,
+    SharedEntry,
+)
 
 __all__ = [
     "Answer",
@@ -33,6 +44,7 @@ __all__ = [
     "Messages",
     "Missed",
     "Node",
+    "PathStats",
     "Pending",
     "SendOptions",
     "Service",

@@ -70,12 +70,27 @@ class Missed:
     count: int | None
 
 
+class PathStats(NamedTuple):
+    """Measurements of the network path to a member, in seconds.
+
+    `rtt` is the smoothed round-trip time, and `min_rtt` the shortest recent one. A `congested` path
+    has just had a long or overflowing queue. `age` is the time since the latest measurement.
+    """
+
+    rtt: float
+    min_rtt: float
+    congested: bool
+    age: float
+
+
 class Member(NamedTuple):
     """A member of the cluster.
 
     `state` is "joining", "alive", "failed" or "left". `since` is the time since it changed.
 
     A `duplicate` has a name that another member had first. Only `members` shows it.
+
+    `path` is `None` unless this node has measured its path to the member lately.
     """
 
     peer: str
@@ -87,6 +102,7 @@ class Member(NamedTuple):
     name: str
     duplicate: bool
     zone: str | None
+    path: PathStats | None
 
 
 class Event(NamedTuple):
@@ -166,10 +182,27 @@ def delivery_of(form: Any) -> Message | Missed:
 
 
 def member_of(form: Any) -> Member:
-    state = form["peer"], form["state"], form["self"], form["generation"]
-    since = form["since_ms"] / 1000
-    is_duplicate = form.get("duplicate", False)
-    return Member(*state, since, form["suspected"], form["name"], is_duplicate, form.get("zone"))
+    return Member(
+        peer=form["peer"],
+        state=form["state"],
+        is_self=form["self"],
+        generation=form["generation"],
+        since=form["since_ms"] / 1000,
+        suspected=form["suspected"],
+        name=form["name"],
+        duplicate=form.get("duplicate", False),
+        zone=form.get("zone"),
+        path=path_of(form["path"]) if "path" in form else None,
+    )
+
+
+def path_of(form: Any) -> PathStats:
+    return PathStats(
+        rtt=form["rtt_ms"] / 1000,
+        min_rtt=form["min_rtt_ms"] / 1000,
+        congested=form["congested"],
+        age=form["age_ms"] / 1000,
+    )
 
 
 def event_of(form: Any) -> Event:

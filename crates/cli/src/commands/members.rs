@@ -10,6 +10,7 @@ use crate::failure::Failure;
 use crate::plain::{self, printable};
 use crate::table::{self, Cell};
 
+const PATH: [&str; 4] = ["RTT", "MIN_RTT", "PATH", "MEASURED"];
 const DIAGNOSTICS: [&str; 6] = ["PHI", "VERSION", "KEYS", "RECEIVED", "SENT", "SOFTWARE"];
 
 /// Lists the members, this node first.
@@ -51,6 +52,7 @@ impl Columns {
         let texts: Vec<&str> = texts.into_iter().flatten().collect();
         let mut cells = heading(&texts, &["SINCE"]);
         if self.diagnostics {
+            cells.extend(heading(&[], &PATH));
             cells.extend(heading(&[], &DIAGNOSTICS));
         }
         cells.extend(self.keys.iter().map(|key| Cell::left(printable(key)).styled(table::HEADING)));
@@ -75,6 +77,7 @@ impl Columns {
         // The widest values are `999 ms` and `59 min`. A fixed width keeps the columns from moving.
         cells.push(Cell::right(format!("{:>6}", plain::age(since))));
         if self.diagnostics {
+            cells.extend(path(member));
             cells.extend(diagnostics(member).map(Cell::right));
         }
         cells.extend(self.keys.iter().map(|key| optional(member["values"].get(key))));
@@ -90,6 +93,23 @@ fn optional(value: Option<&Value>) -> Cell {
     Cell::left(value.map_or("-".into(), table_text))
 }
 
+fn path(member: &Value) -> [Cell; PATH.len()] {
+    if member["self"] == true {
+        return Default::default();
+    }
+    let Some(path) = member.get("path") else {
+        return ["-", "-", "unmeasured", "-"].map(Cell::right);
+    };
+    let time = |field: &str| Cell::right(format!("{:.1} ms", path[field].as_f64().unwrap_or(0.0)));
+    let state = if path["congested"] == true {
+        Cell::right("congested").styled(table::state_style("congested"))
+    } else {
+        Cell::right("ok")
+    };
+    let age = plain::age(Duration::from_millis(path["age_ms"].as_u64().unwrap_or_default()));
+    [time("rtt_ms"), time("min_rtt_ms"), state, Cell::right(format!("{age} ago"))]
+}
+
 fn diagnostics(member: &Value) -> [String; DIAGNOSTICS.len()] {
     let number = |field: &str| member[field].as_u64().unwrap_or_default();
     let is_self = member["self"] == true;
@@ -102,4 +122,19 @@ fn diagnostics(member: &Value) -> [String; DIAGNOSTICS.len()] {
         bytes("bytes_sent"),
         printable(member["software"].as_str().unwrap_or_default()),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn path_is_shown_or_called_unmeasured() {
+        let texts = |member| path(&member).map(|cell| cell.text).join("|");
+        let path = json!({"rtt_ms": 310.26, "min_rtt_ms": 0.2, "congested": true, "age_ms": 40});
+        assert_eq!(texts(json!({"path": path})), "310.3 ms|0.2 ms|congested|40 ms ago");
+        assert_eq!(texts(json!({})), "-|-|unmeasured|-");
+    }
 }

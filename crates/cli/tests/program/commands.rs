@@ -148,11 +148,12 @@ fn members_are_listed() {
     assert_eq!(lines[0], ["PEER", "STATE", "SINCE", "a"]);
     assert!(matches!(lines[1][..], [_, "*", "alive", _, "s" | "ms", "1"]), "{out}");
 
+    until("the path is measured", || first.run(&["members", "--json"]).done().contains("rtt_ms"));
     let out = first.run(&["members", "--wide"]).done();
     let lines: Vec<Vec<&str>> = out.lines().map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(
-        lines[0],
-        ["PEER", "STATE", "SINCE", "PHI", "VERSION", "KEYS", "RECEIVED", "SENT", "SOFTWARE"]
+        lines[0].join(" "),
+        "PEER STATE SINCE RTT MIN_RTT PATH MEASURED PHI VERSION KEYS RECEIVED SENT SOFTWARE"
     );
     // The agent's own node comes first, with a mark. It has no traffic with itself.
     let version = run(&["--version"]).done();
@@ -166,6 +167,14 @@ fn members_are_listed() {
         "alive",
         since,
         "s" | "ms",
+        _,
+        "ms",
+        _,
+        "ms",
+        "ok" | "congested",
+        _,
+        "s" | "ms",
+        "ago",
         phi,
         other_version,
         "0",

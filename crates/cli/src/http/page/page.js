@@ -73,6 +73,7 @@ function drawHead() {
 }
 
 const keyCount = member => `${member.keys} ${member.keys === 1 ? 'key' : 'keys'}`;
+const milliseconds = ms => `${ms.toFixed(ms < 10 ? 1 : 0)} ms`;
 const words = id => $(id).value.split(/[\s,]+/).filter(Boolean);
 const entryOf = word => word.match(/^([^=]+)=(.*)$/)?.slice(1);
 
@@ -93,6 +94,19 @@ function fits(member) {
   });
 }
 
+function pathSummary({ self, state, path }) {
+  if (self || state !== 'alive') return '';
+  if (!path) return 'RTT unmeasured';
+  return `RTT ${milliseconds(path.rtt_ms)}, ${path.congested ? 'congested' : `${duration(path.age_ms)} ago`}`;
+}
+
+function pathDetails({ self, path }) {
+  if (self) return '';
+  if (!path) return 'The path to this member is unmeasured.';
+  const times = `${milliseconds(path.rtt_ms)} (minimum ${milliseconds(path.min_rtt_ms)})`;
+  return `Round trip ${times}, ${path.congested ? '' : 'not '}congested, measured ${duration(path.age_ms)} ago`;
+}
+
 function drawMembers() {
   const shown = state.members.filter(fits);
   shown.sort((a, b) => ORDER.indexOf(a.state) - ORDER.indexOf(b.state) || a.name.localeCompare(b.name, 'en', { numeric: true }));
@@ -108,13 +122,15 @@ function drawMembers() {
   const items = shown.map(member => {
     const item = old.get(member.peer) || memberItem(member.peer);
     const [button] = item.children;
-    const [sign, name, text, address, values, offers, more] = button.children;
+    const [sign, name, text, address, values, offers, path, more] = button.children;
     name.textContent = member.name;
     address.textContent = member.name === member.peer ? '' : member.peer;
     values.textContent = Object.entries(member.values || {}).map(entry => entry.join('=')).join(' · ');
     const { first = [], count: offered = 0 } = member.offers || {};
     offers.textContent = (offered > first.length ? [...first, `and ${offered - first.length} more`] : first).join('\n');
     offers.title = offers.textContent;
+    path.textContent = pathSummary(member);
+    path.classList.toggle('bad', Boolean(member.path?.congested));
     const self = member.peer === state.peer ? 'this node, ' : '';
     const isOther = member.software !== versions[0][0];
     button.className = isOther ? `${member.state} other` : member.state;
@@ -139,7 +155,7 @@ function memberItem(peer) {
   item.dataset.peer = peer;
   const sign = element('span', '', 'sign');
   sign.ariaHidden = 'true';
-  button.append(sign, ...['name', 'state', 'address', 'values', 'offers', 'more'].map(name => element('span', '', name)));
+  button.append(sign, ...['name', 'state', 'address', 'values', 'offers', 'path', 'more'].map(name => element('span', '', name)));
   button.addEventListener('click', () => showMember(peer));
   item.append(button);
   return item;
@@ -246,7 +262,7 @@ async function showMember(peer) {
   history.replaceState(null, '', `#${peer}`);
   $('member-title').textContent = peer;
   $('member-info').textContent = 'Loading…';
-  for (const id of ['member-actions', 'member-keys']) $(id).replaceChildren();
+  for (const id of ['member-path', 'member-actions', 'member-keys']) $(id).replaceChildren();
   if (!$('member').open) $('member').showModal();
   await drawMember();
 }
@@ -262,6 +278,7 @@ async function drawMember() {
     const zone = member.zone ? `, in zone ${member.zone}` : '';
     const info = `${member.state} for ${duration(member.since_ms)}${zone}${phi}, Grapevine ${member.software}`;
     $('member-info').textContent = `${info}, ${keyCount(member)}${member.keys > member.entries.length ? `, showing the first ${member.entries.length}` : ''}`;
+    $('member-path').textContent = pathDetails(member);
     const actions = member.actions.map(action => {
       const item = element('li');
       item.append(offersLink(action));

@@ -5,6 +5,7 @@ mod exchanges;
 mod keys;
 mod large_state;
 mod load;
+mod path_stats;
 mod reading;
 mod rumors;
 mod searching;
