@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::error::Error;
 #[cfg(unix)]
 use crate::process::Unshared;
-use crate::protocol::saving::{Disk, Durability, IN_USE, Saved, explain};
+use crate::protocol::saving::{Disk, Durability, IN_USE, PEERS, Saved, TABLE, explain};
 
 /// An empty file that stays in the directory, so that it can be locked even if the disk is full.
 const LOCK: &str = "lock";
@@ -24,8 +24,8 @@ pub(crate) struct DataDir {
     lock: Unshared<File>,
     #[cfg(not(unix))]
     lock: File,
-    /// The files that this node has written, as it left them.
-    written: Vec<(&'static str, Version)>,
+    /// The files that this node has read or written, as it left them.
+    versions: Vec<(&'static str, Version)>,
 }
 
 /// Changes when a file does.
@@ -47,7 +47,11 @@ impl DataDir {
         })?;
         #[cfg(unix)]
         let lock = Unshared::new(lock);
-        let directory = DataDir { path: path.clone(), lock, written: Vec::new() };
+        let mut directory = DataDir { path: path.clone(), lock, versions: Vec::new() };
+        for name in [PEERS, TABLE] {
+            // A file may be missing, and loading reports any other problem.
+            let _ = directory.note_version(name);
+        }
         let max_bytes = config.limits.total_bytes as u64 + config.limits.map_bytes as u64;
         let saved = Saved::load(&config.cluster, &|name| read(&path.join(name), max_bytes));
         Ok((Some(directory), saved.map_err(unusable)?))
@@ -58,9 +62,9 @@ impl DataDir {
         Ok(Version { len: metadata.len(), modified: metadata.modified()? })
     }
 
-    fn note_written(&mut self, name: &'static str) -> io::Result<()> {
-        self.written.retain(|(other, _)| *other != name);
-        self.written.push((name, self.version_of(name)?));
+    fn note_version(&mut self, name: &'static str) -> io::Result<()> {
+        self.versions.retain(|(other, _)| *other != name);
+        self.versions.push((name, self.version_of(name)?));
         Ok(())
     }
 
@@ -73,7 +77,8 @@ impl DataDir {
             Ok(found) if is_same_file(&found, &held) => Ok(()),
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Err(io::Error::other(
-                "the directory or its lock file was removed or replaced; restart the node",
+                "the directory or its lock file was removed or replaced; back up the shared keys \
+                 with `grapevine shared list --json`, and then restart the node",
             )),
         }
     }
@@ -97,7 +102,7 @@ impl Disk for DataDir {
             let _ = fs::remove_file(&temporary);
         }
         replaced?;
-        self.note_written(name)?;
+        self.note_version(name)?;
         sync_directory(&self.path)
     }
 
@@ -110,11 +115,11 @@ impl Disk for DataDir {
     ) -> io::Result<()> {
         self.check_lock()?;
         write_in_place(&self.path.join(name), offset, bytes, durability)?;
-        self.note_written(name)
+        self.note_version(name)
     }
 
     fn is_untouched(&self, name: &str) -> bool {
-        self.version_of(name).is_ok_and(|version| self.written.contains(&(name, version)))
+        self.version_of(name).is_ok_and(|version| self.versions.contains(&(name, version)))
     }
 }
 

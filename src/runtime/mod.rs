@@ -24,6 +24,7 @@ use std::time::{Duration, Instant as Clock};
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::process;
+use crate::protocol::saving::LostFiles;
 use crate::protocol::{Core, Output};
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{self, Ordering};
@@ -188,10 +189,12 @@ fn save(runtime: &Arc<Runtime>, mut data_dir: DataDir) {
     let mut is_running = true;
     while is_running {
         is_running = sleep_until_due(runtime, &runtime.save, Core::next_save);
+        runtime.act(&mut out, |core, now, _| core.begin_file_check(now));
+        let lost = LostFiles::on(&data_dir);
         // Read the wall clock first, so that a pause here can't look like a step forward.
         let wall_ms = sync::wall_clock();
         if let Some(mut save) =
-            runtime.act(&mut out, |core, now, out| core.begin_save(now, wall_ms, out))
+            runtime.act(&mut out, |core, now, out| core.begin_save(now, wall_ms, lost, out))
         {
             let result = save.write_to(&mut data_dir);
             runtime.act(&mut out, |core, _, out| core.end_save(&save, result, out));

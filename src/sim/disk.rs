@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
-use crate::protocol::saving::{Disk, Durability, IN_USE, Save, Saved};
+use crate::protocol::saving::{Disk, Durability, IN_USE, LostFiles, Save, Saved};
 use crate::sim::draws::{Draws, Purpose};
 use crate::sim::{Cause, Engine};
 
@@ -141,10 +141,11 @@ impl Engine {
     fn begin_save(&mut self, peer: PeerAddr) {
         let Some(path) = self.data_dir_of(peer) else { return };
         let ends = self.now + self.directory(&path).faults.delay;
+        let lost = LostFiles::on(self.directory(&path));
         let Some(host) = self.hosts.get(&peer) else { return };
         let wall_ms = host.wall_clock(self.now);
         let save =
-            self.call(peer, Cause::Call, |core, now, out| core.begin_save(now, wall_ms, out));
+            self.call(peer, Cause::Call, |core, now, out| core.begin_save(now, wall_ms, lost, out));
         if let Some(host) = self.hosts.get_mut(&peer) {
             host.saving = save.flatten().map(|save| Saving { ends, save });
         }

@@ -9,7 +9,7 @@ use crate::instant::Instant;
 use crate::protocol::core::Core;
 use crate::protocol::join::SavedTable;
 use crate::protocol::output::Output;
-use crate::protocol::saving::{ENCRYPTION_REQUIRED, PEERS, Save, Saved, Saver, damaged};
+use crate::protocol::saving::{ENCRYPTION_REQUIRED, LostFiles, PEERS, Save, Saved, Saver, damaged};
 use crate::protocol::shared::{self, Downtime};
 
 impl Core {
@@ -75,14 +75,23 @@ impl Core {
         self.saver().map_or(Instant::MAX, Saver::next_deadline)
     }
 
+    /// Call this before you look for [`LostFiles`], so that a disk that hangs is reported.
+    pub(crate) fn begin_file_check(&mut self, now: Instant) {
+        if let Some(saver) = &mut self.saver {
+            saver.begin_check(now);
+        }
+    }
+
     /// Returns what needs saving, if anything. Write it, and call [`Core::end_save`] before you
     /// begin the next save.
     pub(crate) fn begin_save(
         &mut self,
         now: Instant,
         wall_ms: u64,
+        lost: LostFiles,
         out: &mut Output,
     ) -> Option<Save> {
+        self.saver.as_mut()?.end_check(now, lost, out);
         if let Some((last_change, missed)) = self.saver.as_mut()?.take_missed_time(now, wall_ms) {
             self.step(now, out, |core| {
                 shared::guess_ttls(&mut core.cx, last_change, Downtime::Missed(missed))

@@ -8,7 +8,7 @@ use crate::protocol::saving::log::{Frame, Log, Tail, Unreadable};
 /// The remembered peers.
 pub(crate) const PEERS: &str = "peers";
 /// A snapshot of the shared keys, and the changes since.
-pub(super) const TABLE: &str = "shared-keys";
+pub(crate) const TABLE: &str = "shared-keys";
 
 /// The first line of the peers file if the node required encryption.
 pub(crate) const ENCRYPTION_REQUIRED: &str = "encryption require\n";
@@ -34,8 +34,22 @@ pub(crate) trait Disk {
         bytes: &[u8],
         durability: Durability,
     ) -> io::Result<()>;
-    /// Whether nobody has removed or replaced a file since this node wrote to it.
+    /// Whether nobody has removed or replaced a file since this node last read or wrote it.
     fn is_untouched(&self, name: &str) -> bool;
+}
+
+/// Which files are missing, or aren't as this node has left them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LostFiles {
+    pub(super) peers: bool,
+    pub(super) table: bool,
+}
+
+impl LostFiles {
+    /// Looks at the files. Call this with no lock held.
+    pub(crate) fn on(disk: &dyn Disk) -> LostFiles {
+        LostFiles { peers: !disk.is_untouched(PEERS), table: !disk.is_untouched(TABLE) }
+    }
 }
 
 /// When a write is safe from a power cut.

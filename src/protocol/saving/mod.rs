@@ -28,10 +28,10 @@ use crate::protocol::wire::{SharedItems, encode_table};
 use crate::stats::{Refusal, Stats};
 use crate::value::Key;
 
+use files::Files;
 pub(crate) use files::{
-    Disk, Durability, ENCRYPTION_REQUIRED, IN_USE, PEERS, Saved, damaged, explain,
+    Disk, Durability, ENCRYPTION_REQUIRED, IN_USE, LostFiles, PEERS, Saved, TABLE, damaged, explain,
 };
-use files::{Files, TABLE};
 use log::Frame;
 
 /// How often a node checks whether there is anything to save, unless a writer is waiting.
@@ -61,11 +61,12 @@ pub(crate) struct Saver {
     /// The last change that a writer is waiting for.
     wanted: u64,
     restored: Option<Restored>,
-    /// When the save in progress began.
+    /// When the check or save in progress began.
     began: Option<Instant>,
     next_check: Instant,
     failure: Option<Failure>,
     warnings: Limiter,
+    loss_warnings: Limiter,
 }
 
 /// What it takes to tell when a snapshot is outdated.
@@ -75,6 +76,8 @@ struct Snapshot {
     weight: usize,
     /// See [`epoch_ms`]. The TTLs in the file are only right as long as this stays the same.
     epoch_ms: i64,
+    /// Whether someone has removed or replaced its file.
+    is_lost: bool,
 }
 
 /// The records that were loaded at startup.
@@ -139,6 +142,7 @@ impl Saver {
             weight: weight(&cx.table),
             // If the files disagree with the clock, this makes it look like a step.
             epoch_ms: (snapshot.saved_ms + age(snapshot).as_millis() as u64).cast_signed(),
+            is_lost: false,
         });
         let is_clock_wrong = wall_ms < latest.saved_ms || latest.saved_ms < YEAR_2020_MS;
         let downtime =
@@ -186,6 +190,35 @@ impl Saver {
     /// Asks for a change to be saved as soon as possible.
     pub(super) fn hurry(&mut self, change: u64) {
         self.wanted = self.wanted.max(change);
+    }
+
+    /// Notes that the files are being checked, which can hang just like a save.
+    pub(super) fn begin_check(&mut self, now: Instant) {
+        self.began = Some(now);
+    }
+
+    /// Stops counting on the files that someone has removed or replaced.
+    pub(super) fn end_check(&mut self, now: Instant, lost: LostFiles, out: &mut Output) {
+        self.began = None;
+        if lost.peers {
+            self.peers = None;
+        }
+        let Some(snapshot) = &mut self.snapshot else { return };
+        // A save that has failed halfway changes the file too, and is repeated anyway.
+        let has_failed = self.failure.as_ref().is_some_and(|failure| failure.change > self.saved);
+        if !lost.table || has_failed {
+            return;
+        }
+        snapshot.is_lost = true;
+        self.saved = 0;
+        if self.loss_warnings.allows_once_a_minute(now) {
+            let text = format!(
+                "{} was removed or replaced, so this node is saving its shared keys again; keep \
+                 cleanup jobs out of the directory, and restore backups with `shared import`",
+                self.path.join(TABLE).display()
+            );
+            out.log(Level::Warn, text);
+        }
     }
 
     /// Returns what needs saving, if anything. Pass it to [`Saver::end`] afterward.
@@ -284,13 +317,16 @@ impl Saver {
 
     fn keys_to_save(&self, cx: &Context, epoch_ms: i64) -> Option<Keys> {
         let table = &cx.table;
-        let new = Snapshot { weight: weight(table), epoch_ms };
+        let new = Snapshot { weight: weight(table), epoch_ms, is_lost: false };
         let keys = |after| Keys { table: table.snapshot(), after, snapshot: new };
         let Some(old) = self.snapshot else {
             // The next run takes any table on disk for the whole one, so the first waits for the
             // join.
             return cx.has_joined().then(|| keys(None));
         };
+        if old.is_lost {
+            return Some(keys(None));
+        }
         let was_stepped = new.epoch_ms.abs_diff(old.epoch_ms) >= CLOCK_STEP_MS;
         let needs_new_time = was_stepped && table.next_deadline().is_some();
         let has_shrunk = old.weight.saturating_sub(new.weight) > new.weight + LEAST_WASTE;

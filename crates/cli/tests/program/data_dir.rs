@@ -229,6 +229,26 @@ fn files_that_are_removed_or_replaced_under_a_node_are_written_again() {
 }
 
 #[test]
+fn quiet_agent_saves_its_keys_again_if_an_old_file_replaces_them() {
+    let folder = TempDir::new().unwrap();
+    let file = folder.path().join("shared-keys");
+    let old = folder.path().join("old");
+    let agent = start(folder.path());
+    agent.connect().done(set("k", json!(1)));
+    fs::copy(&file, &old).unwrap();
+    agent.connect().done(set("k", json!("x".repeat(20_000))));
+    agent.terminate();
+
+    let inode = fs::metadata(&file).unwrap().ino();
+    start(folder.path()).terminate();
+    assert_eq!(fs::metadata(&file).unwrap().ino(), inode, "an intact file was written");
+    let agent = start(folder.path());
+    fs::rename(&old, &file).unwrap();
+    agent.logs_after_leaving("was removed or replaced");
+    assert!(keys(&start(folder.path()))["k"].is_string());
+}
+
+#[test]
 fn full_and_read_only_disks_are_reported_and_still_serve_their_keys() {
     let folder = TempDir::new().unwrap();
     let path = folder.path().to_str().unwrap();

@@ -258,6 +258,38 @@ fn damaged_files_are_neither_ignored_nor_overwritten() {
 }
 
 #[test]
+fn quiet_node_saves_again_only_if_a_file_is_deleted() {
+    each_seed(|sim| {
+        confirm(alone(sim).shared.set("mode", "fast"));
+        for name in ["shared-keys", "peers"] {
+            let member = alone(sim);
+            sim.run_for(secs(5));
+            assert_eq!(member.node.stats().saves, 0);
+            sim.engine().files("0").remove(name);
+            sim.run_for(secs(5));
+            assert_eq!(member.node.stats().saves, 1);
+            assert!(sim.engine().files("0").contains_key(name));
+            sim.cut_power(&member.node);
+        }
+        assert_eq!(alone(sim).get("mode").as_deref(), Some("fast"));
+    });
+}
+
+#[test]
+fn leave_fails_if_a_deleted_file_cannot_be_saved_again() {
+    each_seed(|sim| {
+        let member = alone(sim);
+        confirm(member.shared.set("mode", "fast"));
+        sim.set_disk_faults("0", DiskFaults::FULL);
+        // The failure to save one file mustn't hide the loss of the other.
+        sim.engine().files("0").remove("peers");
+        sim.run_for(secs(2));
+        sim.engine().files("0").clear();
+        assert_eq!(member.node.leave(TIMEOUT).unwrap_err().code(), "not_saved");
+    });
+}
+
+#[test]
 fn deleted_snapshot_is_replaced_by_the_next_save() {
     each_seed(|sim| {
         let member = alone(sim);
