@@ -204,6 +204,18 @@ impl SharedKeys {
         self.write(&[change], options)
     }
 
+    /// Says why other members may have newer keys, as a clause for an error message. Check that
+    /// this is `None` before you make a backup from [`SharedKeys::list`].
+    ///
+    /// There is a reason if the node isn't ready, is still fetching the keys of a cluster that it
+    /// has just found, or knows of peers and can reach none. It knows of its seeds, and of former
+    /// members until you [forget](Node::forget) them. Even without a reason, the latest writes may
+    /// still be on their way, or on the other side of a partition.
+    pub fn stale_reason(&self) -> Option<String> {
+        let reason = self.node.with_core(|core, _| core.stale_reason());
+        reason.or_else(|| (!self.node.health().is_ready()).then(|| "it isn't ready".to_owned()))
+    }
+
     /// Sets many keys, each with its [`SetOptions`] or just a TTL, for example to restore a backup.
     ///
     /// These are new writes, so they supersede whatever the cluster has. Other keys stay as they
@@ -215,6 +227,7 @@ impl SharedKeys {
     /// # use grapevine::{Node, SharedKeys};
     /// # let old = SharedKeys::new(&Node::builder().start()?)?;
     /// # let new = SharedKeys::new(&Node::builder().start()?)?;
+    /// assert_eq!(old.stale_reason(), None);
     /// let backup = old.list("");
     /// new.import(backup.into_iter().map(|entry| (entry.key, entry.value, entry.ttl)))?;
     /// # Ok::<(), grapevine::Error>(())

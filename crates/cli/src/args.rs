@@ -565,11 +565,15 @@ pub enum SharedCommand {
     },
     /// List the shared keys with their values, and who wrote them when.
     ///
-    /// With --json, the output is a backup that `shared import` can restore.
+    /// With --json, the output is a backup that `shared import` can restore. That fails if the
+    /// agent knows of peers and can reach none.
     List {
         /// List only the keys that start with this prefix.
         #[arg(value_parser = prefix)]
         prefix: Option<String>,
+        /// Make a backup even if the agent is cut off, or is the last member left.
+        #[arg(long)]
+        allow_stale: bool,
         #[command(flatten)]
         client: ClientArgs,
     },

@@ -76,6 +76,22 @@ impl Core {
         self.isolation.is_isolated()
     }
 
+    /// Says why other members may have newer shared keys, if this node can tell.
+    pub(crate) fn stale_reason(&self) -> Option<String> {
+        if self.cx.may_lack_state() {
+            return Some("it hasn't received its cluster's keys yet".to_owned());
+        }
+        if self.peers().any(|(_, state)| state == MemberState::Alive) {
+            return self.is_isolated().then(|| "it can reach none of its peers".to_owned());
+        }
+        if self.joiner.has_seed_besides(self.me()) {
+            return Some("it can reach none of its seeds".to_owned());
+        }
+        // Peers that have left count too, because they may have come back out of reach.
+        let peer = self.peers().next().map(|(peer, _)| peer).or(self.joiner.former_peer())?;
+        Some(format!("it is out of touch with {peer} (if that is gone for good, `forget` it)"))
+    }
+
     /// Handles the result of looking up a hostname from [`Output::resolve`].
     pub fn seed_resolved(
         &mut self,
@@ -296,8 +312,10 @@ impl Core {
         if peer == self.me() || self.members().is_alive(peer) {
             return Err(Error::StillAlive(self.members().name(peer)));
         }
+        let was_remembered = self.joiner.forget(peer);
         let status = match self.members().get(peer) {
             Some(member) if member.state() != MemberState::Forgotten => member.status(),
+            _ if was_remembered => return Ok(()),
             _ => return Err(Error::UnknownPeer(peer.into())),
         };
         self.step(now, out, |core| {

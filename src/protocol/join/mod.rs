@@ -85,6 +85,8 @@ pub(super) struct Joiner {
     remembered: Option<Remembered>,
     /// Whether the previous run left any peers there.
     has_recalled_peers: bool,
+    /// One of this node's last peers, if they have all failed. This outlasts the grace period.
+    lost_peer: Option<PeerAddr>,
     saved_table: SavedTable,
     /// When this node may fall back on that table. `None` once that time has passed.
     offline_at: Option<Instant>,
@@ -117,6 +119,7 @@ impl Joiner {
             requests_so_far: 0,
             remembered: None,
             has_recalled_peers: false,
+            lost_peer: None,
             saved_table: SavedTable::NoDirectory,
             offline_at: Some(cx.now + OFFLINE_TIMEOUT),
             has_met_ready_peer: false,
@@ -185,7 +188,7 @@ impl Joiner {
         }
         if id.is_none() && cx.has_booted_offline {
             let text = "until the node has joined, its saved shared keys can be read, but not \
-                        changed or backed up (if the cluster is gone for good, make this node a seed)";
+                        changed (if the cluster is gone for good, make this node a seed)";
             parts.push(text.to_owned());
         }
         if id.is_none() && self.initial.is_searching() && self.role(cx) == Role::BlankSeed {
@@ -241,6 +244,22 @@ impl Joiner {
         let remembered = self.remembered.as_mut()?;
         remembered.refresh(members, self.sponsors.latest_seed());
         Some(remembered.to_text())
+    }
+
+    pub(super) fn has_seed_besides(&self, me: PeerAddr) -> bool {
+        self.initial.seeds.iter().any(|seed| !seed.is_only(me))
+    }
+
+    /// A peer that this node remembers, even if it is no longer among the members.
+    pub(super) fn former_peer(&self) -> Option<PeerAddr> {
+        self.lost_peer.or_else(|| self.remembered.as_ref()?.latest())
+    }
+
+    /// Stops remembering a peer that is gone for good. Returns whether it was remembered.
+    pub(super) fn forget(&mut self, peer: PeerAddr) -> bool {
+        let was_lost = self.lost_peer.take_if(|lost| *lost == peer).is_some();
+        let was_saved = self.remembered.as_mut().is_some_and(|peers| peers.forget(peer));
+        was_lost || was_saved
     }
 
     // Answers.
@@ -594,6 +613,8 @@ impl Joiner {
     /// answering this node.
     pub(super) fn handle_interval(&mut self, cx: &mut Context, silent: Vec<PeerAddr>) {
         self.silent = silent;
+        let failed = cx.members.in_state(MemberState::Failed).last().copied();
+        self.lost_peer = failed.or(self.lost_peer).filter(|_| cx.members.alive().is_empty());
         self.newcomers.retain(|peer| cx.members.is_alive(*peer));
         if let Some(remembered) = &mut self.remembered {
             remembered.refresh(&cx.members, self.sponsors.latest_seed());

@@ -88,6 +88,17 @@ impl Remembered {
         self.peers.is_empty()
     }
 
+    pub(super) fn latest(&self) -> Option<PeerAddr> {
+        self.peers.front().map(|peer| peer.address)
+    }
+
+    /// Removes a peer, and returns whether it was there.
+    pub(super) fn forget(&mut self, address: PeerAddr) -> bool {
+        let before = self.peers.len();
+        self.peers.retain(|peer| peer.address != address);
+        self.peers.len() < before
+    }
+
     /// Whether neither this node nor the peer at this address had any seeds.
     pub(super) fn was_joined_by_hand(&self, address: PeerAddr) -> bool {
         self.peers.iter().any(|peer| peer.address == address && peer.was_joined_by_hand)

@@ -37,7 +37,9 @@ pub fn run(command: SharedCommand) -> Result<(), Failure> {
         SharedCommand::Get { key, args } => values::get(&args, Scope::Shared, &key, None),
         SharedCommand::Delete { key, args } => delete(&key, args),
         SharedCommand::Import { file, args } => import(&file, &args),
-        SharedCommand::List { prefix, client } => list(&prefix.unwrap_or_default(), &client),
+        SharedCommand::List { prefix, allow_stale, client } => {
+            list(&prefix.unwrap_or_default(), allow_stale, &client)
+        }
         SharedCommand::Watch(args) => watch(SharedView::default(), &args),
     }
 }
@@ -143,9 +145,9 @@ fn read_all(input: impl Read) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-fn list(prefix: &str, args: &ClientArgs) -> Result<(), Failure> {
+fn list(prefix: &str, allow_stale: bool, args: &ClientArgs) -> Result<(), Failure> {
     let mut client = Client::connect(args.agent.control.as_deref())?;
-    let fields = [("prefix", prefix.into()), ("backup", args.json.into())];
+    let fields = [("prefix", prefix.into()), ("backup", (args.json && !allow_stale).into())];
     let reply = client.exchange("shared_export", &fields)?;
     if reply.contains_key("error") {
         return print(args, reply, refused, nothing);

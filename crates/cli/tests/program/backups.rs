@@ -156,3 +156,16 @@ fn full_table_is_listed_and_restored() {
     }
     assert!(exported(&new, "msgpack") == exported(&old, "msgpack"));
 }
+
+#[test]
+fn last_survivor_has_to_allow_a_stale_backup() {
+    let seed = Agent::start(&[]);
+    let survivor = Agent::join(&seed, &[]);
+    survivor.run(&["shared", "set", "mode", "fast"]).done();
+    seed.terminate();
+    let refused = survivor.run(&["shared", "list", "--json"]);
+    assert!(refused.status == Some(1) && refused.err.contains("--allow-stale"), "{refused:?}");
+    assert!(survivor.run(&["shared", "list"]).done().contains("fast"));
+    let backup = survivor.run(&["shared", "list", "--json", "--allow-stale"]).done();
+    assert_eq!(import(&Agent::start(&[]), &backup, &[]).done(), "imported 1 key\n");
+}

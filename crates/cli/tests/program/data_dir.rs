@@ -54,7 +54,7 @@ fn agent_that_boots_offline_answers_reads_and_rejects_writes_and_backups() {
     let write = json!({"do": "shared_set", "key": "k", "value": 1, "timeout_ms": 3_600_000});
     talk.refused("not_joined", write.clone());
     talk.refused("not_joined", write);
-    talk.refused("not_joined", json!({"do": "shared_export", "timeout_ms": 3_600_000}));
+    talk.refused("stale", json!({"do": "shared_export", "timeout_ms": 3_600_000}));
     talk.refused("not_found", json!({"do": "shared_get", "key": "k"}));
     assert_eq!(talk.done(json!({"do": "health"}))["ready"], false);
     watch.event(json!({"key": "mode", "value": "saved"}));
@@ -63,6 +63,7 @@ fn agent_that_boots_offline_answers_reads_and_rejects_writes_and_backups() {
     talk.refused("not_joined", json!({"do": "shared_list"}));
     assert!(agent.run(&["shared", "list"]).done().contains("saved"));
     assert_eq!(agent.run(&["shared", "list", "--json"]).status, Some(1));
+    assert!(agent.run(&["shared", "list", "--json", "--allow-stale"]).done().contains("saved"));
     agent.logs("using its saved shared keys");
 }
 

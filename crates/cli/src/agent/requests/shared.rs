@@ -20,6 +20,9 @@ use crate::agent::running::Agent;
 use crate::agent::state::quota::Client;
 use crate::protocol::{Reply, ReplyError};
 
+const BACKUP_ADVICE: &str = "make the backup on another host or, if this is the last one, pass \
+    --allow-stale (on the line protocol, `\"backup\": false`)";
+
 /// A read or write of shared keys, or a message to publish.
 pub struct Task {
     operation: Operation,
@@ -258,9 +261,9 @@ impl Operation {
     /// The order doesn't matter here, because nothing can be written.
     fn answer_offline(self, agent: &Agent, not_joined: Error) -> Result<Reply, ReplyError> {
         match self {
-            Operation::Get { .. }
-            | Operation::List { .. }
-            | Operation::Export { is_backup: false, .. } => self.answer(agent),
+            Operation::Get { .. } | Operation::List { .. } | Operation::Export { .. } => {
+                self.answer(agent)
+            }
             _ => Err(not_joined.into()),
         }
     }
@@ -302,10 +305,14 @@ impl Operation {
                     || ReplyError::new("not_found", format!("there is no shared key `{key}`"));
                 Progress::Done(Reply::SharedEntry(shared.entry(&key).ok_or_else(missing)?))
             }
-            Operation::Export { prefix, .. } => {
+            Operation::Export { prefix, is_backup } => {
                 let entries = shared.list(&prefix).into_iter().map(Into::into).collect();
                 // A node that has stopped no longer receives changes.
                 agent.node.ensure_running()?;
+                if is_backup && let Some(reason) = shared.stale_reason() {
+                    let text = format!("this agent's keys may be stale: {reason}; {BACKUP_ADVICE}");
+                    return Err(ReplyError::new("stale", text));
+                }
                 Progress::Done(Reply::Exported { entries })
             }
             Operation::List { prefix } => {

@@ -3,6 +3,7 @@
 //! Many of these scenarios reproduce bugs in projects that built similar features on other gossip
 //! libraries, and cite the bug reports.
 
+mod backups;
 // The counting allocator overflows the stack on Windows with MinGW.
 #[cfg(not(windows))]
 mod costs;
