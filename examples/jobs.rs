@@ -11,10 +11,13 @@
 //! may a worker whose datagrams take seconds. If that would corrupt data, use a consensus system.
 //!
 //! ```sh
-//! cargo run --example jobs -- 1 3 127.0.0.1:9001 127.0.0.1:9001    # worker 1 of 3
-//! cargo run --example jobs -- 2 3 127.0.0.1:9002 127.0.0.1:9001
-//! cargo run --example jobs -- 3 3 127.0.0.1:9003 127.0.0.1:9001
+//! cargo run --example jobs -- 1 3 127.0.0.1:9001 127.0.0.1:9001 127.0.0.1:9002 127.0.0.1:9003
+//! cargo run --example jobs -- 2 3 127.0.0.1:9002 127.0.0.1:9001 127.0.0.1:9002 127.0.0.1:9003
+//! cargo run --example jobs -- 3 3 127.0.0.1:9003 127.0.0.1:9001 127.0.0.1:9002 127.0.0.1:9003
 //! ```
+//!
+//! The arguments are the worker's number, how many workers there are (at least three), its address
+//! and its seeds. Every worker is a seed, so that the others can restart while one is down.
 //!
 //! Ctrl-C or SIGTERM drains a worker, which takes 8 to 24 seconds. All workers need the same list
 //! of jobs, with names of up to 240 bytes.
@@ -87,9 +90,12 @@ enum Claim {
 
 impl Worker {
     /// There must never be more than `size` workers, or two sides could both have a majority.
-    pub fn new(node: Node, size: usize, now: Duration) -> Worker {
+    pub fn new(node: Node, size: usize, now: Duration) -> Result<Worker, &'static str> {
+        if size < 3 {
+            return Err("use at least three workers, or all jobs stop whenever one is down");
+        }
         let claims = BTreeMap::new();
-        Worker { node, size, claims, started: now, last_vote: now, is_draining: false }
+        Ok(Worker { node, size, claims, started: now, last_vote: now, is_draining: false })
     }
 
     pub fn is_drained(&self) -> bool {
@@ -225,7 +231,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     all.insert("scheduler".to_owned());
 
     let start = Instant::now();
-    let mut worker = Worker::new(node.clone(), size, start.elapsed());
+    let mut worker = Worker::new(node.clone(), size, start.elapsed())?;
     while !worker.is_drained() {
         worker.is_draining = is_ending.load(Ordering::SeqCst);
         worker.tick(start.elapsed(), &all, &mut Printer)?;

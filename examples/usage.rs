@@ -13,9 +13,13 @@
 //! when a window begins. If all members stop, the counts only survive with a `data_dir`.
 //!
 //! ```sh
-//! cargo run --example usage -- 127.0.0.1:9001 127.0.0.1:9001
-//! cargo run --example usage -- 127.0.0.1:9002 127.0.0.1:9001
+//! cargo run --example usage -- 127.0.0.1:9001 127.0.0.1:9001 127.0.0.1:9002 127.0.0.1:9003
+//! cargo run --example usage -- 127.0.0.1:9002 127.0.0.1:9001 127.0.0.1:9002 127.0.0.1:9003
+//! cargo run --example usage -- 127.0.0.1:9003 127.0.0.1:9001 127.0.0.1:9002 127.0.0.1:9003
 //! ```
+//!
+//! The first address is the member's own, and the rest are its seeds. Every member is a seed, so
+//! that the others can restart while one is down.
 //!
 //! Type a client's name to make a request. To copy this file, you need the `signal-hook` crate.
 

@@ -325,11 +325,18 @@ gv_member **gv_members(gv_node *node, const gv_filter *filter);
 /*
  * Picks up to `count` live members for `key`, which can be any string, by rendezvous hashing, and
  * lists the owner first. Only members that `filter` selects are candidates. Members with the same
- * view of the cluster get the same result, unless the filter sets `without_self`.
+ * view of the cluster get the same result, unless the filter sets `without_self`. This node is the
+ * owner if the list isn't empty, and its first member has `is_self` set.
+ *
+ * This is not a lock: views differ for a few seconds after a change, and each side of a partition
+ * assigns every key. To run jobs, see examples/jobs.rs.
  */
 gv_member **gv_owners(gv_node *node, const char *key, int count, const gv_filter *filter);
 
-/* Like gv_owners, but picks a member from every zone before reusing one. Use it for replicas. */
+/*
+ * Like gv_owners, but lists a member from every zone before reusing one. Use it for replicas. It is
+ * not a lock either.
+ */
 gv_member **gv_spread_owners(gv_node *node, const char *key, int count, const gv_filter *filter);
 
 /*

@@ -44,8 +44,12 @@ declare namespace Gossip {
     /** Lists this member and its peers, with their values for `keys`. */
     members(options?: MemberFilter & { states?: State[]; keys?: string[] }): Promise<Member[]>
     /**
-     * Picks up to `count` (default: 1) live members for any string, with the owner first. `spread`
-     * picks a member from every zone before reusing one.
+     * Resolves to up to `count` (default: 1) live members for any string, with the owner first, or
+     * to none if nobody matches the filter. To see whether this node is the owner, check `self` on
+     * the first one. `spread` picks a member from every zone before reusing one.
+     *
+     * This is not a lock: members can disagree for a few seconds after a change, and each side of a
+     * partition assigns every key. To run jobs, see "Dividing jobs" in the guide.
      */
     owners(key: string, options?: MemberFilter & { count?: number; spread?: boolean }): Promise<Member[]>
     /**

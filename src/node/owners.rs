@@ -23,8 +23,8 @@ struct Candidate {
 }
 
 impl Node {
-    /// Assigns `key` to up to `count` of the live members that match `filter`, and returns them in
-    /// order of preference. The first one is the owner.
+    /// Assigns `key` to up to `count` of the live members that match `filter`, and returns their
+    /// addresses in order of preference. The first one is the owner.
     ///
     /// Use this to divide work or data among members without coordination. Nodes that agree on the
     /// membership get the same result, in every language and release, and when a member joins or
@@ -56,6 +56,7 @@ impl Node {
 
     /// Like [`Node::owners`], but spreads the result over [zones](crate::Builder::zone): no
     /// zone gets a second member before every zone has one, and so on. Use it to place replicas.
+    /// It returns addresses too, and is not a lock either.
     ///
     /// The first member is the same as with `owners`. Members without a zone count as one zone.
     /// Every zone gets the same share of the replicas, so keep your zones about the same size: with
@@ -125,12 +126,14 @@ impl Candidates {
         self.0.iter().map(|candidate| candidate.peer)
     }
 
-    /// Returns what [`Node::owners`] would have when the snapshot was taken.
+    /// Returns the addresses that [`Node::owners`] would have when the snapshot was taken, with the
+    /// owner first. This is not a lock.
     pub fn owners(&self, key: impl AsRef<[u8]>, count: usize) -> Vec<PeerAddr> {
         self.best(key.as_ref(), count).iter().map(|candidate| candidate.peer).collect()
     }
 
-    /// Returns what [`Node::spread_owners`] would have when the snapshot was taken.
+    /// Returns the addresses that [`Node::spread_owners`] would have when the snapshot was taken,
+    /// with the owner first. This is not a lock.
     pub fn spread_owners(&self, key: impl AsRef<[u8]>, count: usize) -> Vec<PeerAddr> {
         // Round n holds the n-th member of each zone.
         let mut rounds: Vec<Vec<PeerAddr>> = Vec::new();

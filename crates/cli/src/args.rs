@@ -289,12 +289,14 @@ pub enum Command {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Print the live member that owns a key.
+    /// Print the name of the live member that owns a key. This is not a lock.
     ///
     /// Agents that see the same live members pick the same owner. When a member joins or fails,
-    /// only its share of the keys moves.
+    /// only its share of the keys moves. But agents can disagree for a few seconds after a change,
+    /// and each side of a partition assigns every key, so work that you divide this way can run
+    /// twice.
     Owners {
-        /// Any text, such as a job name.
+        /// Any text, such as a cache key.
         key: String,
         #[command(flatten)]
         filter: FilterArgs,

@@ -20,7 +20,7 @@ const STATES: [MemberState; 4] =
 /// let json = r#"{"states": ["alive"], "with_keys": ["port"], "with_values": {"role": "web"}}"#;
 /// let filter: Filter = serde_json::from_str(json)?;
 /// assert_eq!(filter.members(&node).len(), 1);
-/// assert_eq!(node.owners("job", 1, &filter.to_member_filter()), [node.addr()]);
+/// assert_eq!(node.owners("user/7", 1, &filter.to_member_filter()), [node.addr()]);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -15,9 +15,12 @@
 //!
 //! ```sh
 //! mkdir data    # stands in for the database
-//! cargo run --example cache -- data 127.0.0.1:4444 127.0.0.1:4445
-//! cargo run --example cache -- data 127.0.0.1:5555 127.0.0.1:4445
+//! cargo run --example cache -- data 127.0.0.1:4444 127.0.0.1:4445 127.0.0.1:5556
+//! cargo run --example cache -- data 127.0.0.1:5555 127.0.0.1:4445 127.0.0.1:5556
 //! ```
+//!
+//! The first address accepts calls, and gossip uses the next port up. Both members are seeds, so
+//! that either can restart while the other is down.
 //!
 //! Type `KEY=VALUE` to write, `KEY` to read, and Ctrl-D to leave. To copy this file, you need the
 //! `serde` crate.

@@ -167,11 +167,15 @@ class Node:
         with_values: Mapping[str, Any] | None = None,
         without_self: bool = False,
     ) -> list[Member]:
-        """Picks live members for a key by rendezvous hashing, with the owner first.
+        """Returns up to `count` live `Member`s for a key, with the owner first.
 
-        Members with the same view of the cluster get the same result. `spread` picks a member from
-        every zone before reusing one, which is useful for replicas. The filters select the
-        candidates, as in `members`.
+        To see whether this node is the owner, check `is_self` on the first one. The list is empty
+        if no member matches the filters, which work as in `members`. `spread` picks a member from
+        every zone before reusing one, which is useful for replicas.
+
+        This is not a lock. Members with the same view of the cluster get the same result, but views
+        differ for a few seconds after a change, and each side of a partition assigns every key. To
+        run jobs, see "Dividing jobs" in the guide.
         """
         selected = _filter(
             zone=zone,

@@ -44,7 +44,7 @@ impl Cluster {
     fn start(&mut self, number: u8) {
         let builder = at(number).name(format!("worker-{number}")).seeds((0..5).map(addr));
         let node = self.sim.start(builder).unwrap();
-        let worker = Worker::new(node.clone(), 5, self.sim.elapsed());
+        let worker = Worker::new(node.clone(), 5, self.sim.elapsed()).unwrap();
         self.processes.insert(number, Process { node, worker, running: Running::new() });
     }
 
@@ -221,4 +221,12 @@ fn no_job_runs_twice_while_trouble_overlaps() {
         }
         cluster.settles_on(&workers);
     });
+}
+
+#[test]
+fn cluster_that_cannot_spare_a_worker_is_refused() {
+    let sim = unchecked_sim(1);
+    let node = sim.start(at(0)).unwrap();
+    let is_accepted = |size| Worker::new(node.clone(), size, sim.elapsed()).is_ok();
+    assert_eq!([1, 2, 3].map(is_accepted), [false, false, true]);
 }

@@ -1,0 +1,32 @@
+'use strict'
+// The guide's job divider, as a user would copy it.
+
+const assert = require('node:assert/strict')
+const { spawn } = require('node:child_process')
+const { readFileSync, writeFileSync } = require('node:fs')
+const { join } = require('node:path')
+const { test } = require('node:test')
+const { collect, defer, folder, start, until } = require('./support')
+
+test('the poller takes its share, and stops in a minority', async (t) => {
+  const guide = readFileSync(join(__dirname, '../README.md'), 'utf8')
+  const [, source] = /## Dividing jobs.*?```js\n(.*?)```/s.exec(guide)
+  const file = join(folder(), 'poller.mjs')
+  writeFileSync(file, source.replace("'grapevine-cluster'", JSON.stringify(require.resolve('..'))))
+  const other = await start(t, { interval: 1000, set: { role: 'poller' } })
+  const poller = spawn(process.execPath, [file, '127.0.0.1:0', other.addr], { stdio: ['ignore', 'pipe', 'inherit'] })
+  defer(t, () => poller.kill())
+  const output = collect(poller.stdout)
+  const lastRound = () => output.join('').split('next round\n').at(-2)
+
+  await until('it has joined', async () => (await other.owners('job', { count: 2 })).length === 2)
+  let share = ''
+  for (let number = 0; number < 60; number++) {
+    const [owner] = await other.owners(`feed/${number}`)
+    if (!owner.self) share += `polling feed/${number}\n`
+  }
+  await until('it polls its share', () => lastRound() === share)
+  await other.leave()
+  await until('it stops', () => lastRound() === '')
+  assert.equal(poller.exitCode, null)
+})
