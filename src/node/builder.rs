@@ -1,13 +1,13 @@
 //! Configuring and starting a node.
 
 use std::fmt;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::config::DetectorConfig;
-use crate::config::{Config, Limits, resolve};
+use crate::config::{Config, DEFAULT_PORT, Limits, resolve, with_port};
 use crate::error::Error;
 use crate::instant::Instant;
 #[cfg(feature = "encryption")]
@@ -117,9 +117,10 @@ impl Builder {
     /// port and is reachable only from this host.
     ///
     /// Use `0.0.0.0:PORT` to listen on all IPv4 addresses, or `[::]:PORT` for both IPv4 and IPv6.
+    /// An address without a port uses port 9000.
     #[must_use]
-    pub fn bind(mut self, addr: impl ToSocketAddrs) -> Self {
-        if let Some(addr) = self.resolve("bind", addr) {
+    pub fn bind(mut self, addr: impl ToString) -> Self {
+        if let Some(addr) = self.resolve("bind", &with_port(&addr.to_string(), DEFAULT_PORT)) {
             self.config.bind = addr;
             self.has_bind = true;
         }
@@ -127,7 +128,7 @@ impl Builder {
     }
 
     /// Sets the address that peers use to reach this node, which also identifies it in the cluster.
-    /// Set this if the node is behind NAT. Port 0 means the bound port.
+    /// Set this if the node is behind NAT. Without a port, or with port 0, it uses the bound one.
     ///
     /// Defaults to the bound address. A node that binds to all addresses picks the first of these
     /// that applies, preferring IPv4:
@@ -143,8 +144,8 @@ impl Builder {
     /// address and neither joins nor starts a cluster. When the address changes, the node's own
     /// entries are reported as deleted at the old address and set at the new one.
     #[must_use]
-    pub fn advertise(mut self, addr: impl ToSocketAddrs) -> Self {
-        if let Some(addr) = self.resolve("advertise", addr) {
+    pub fn advertise(mut self, addr: impl ToString) -> Self {
+        if let Some(addr) = self.resolve("advertise", &with_port(&addr.to_string(), 0)) {
             self.config.advertise = Some(addr);
         }
         self
@@ -438,7 +439,7 @@ impl Builder {
         Ok((node, prepared))
     }
 
-    fn resolve(&mut self, setting: &'static str, addr: impl ToSocketAddrs) -> Option<SocketAddr> {
+    fn resolve(&mut self, setting: &'static str, addr: &str) -> Option<SocketAddr> {
         match resolve(addr) {
             Ok(addr) => Some(addr),
             Err(problem) => {

@@ -17,6 +17,10 @@ use crate::runtime::transport::Transport;
 use crate::stats::Stats;
 use crate::sync::{self, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering};
 
+/// Log targets. This module only passes the messages on, and its name would suggest a locking bug.
+const PROTOCOL: &str = "grapevine::protocol";
+const TRANSPORT: &str = "grapevine::transport";
+
 pub(crate) struct Runtime {
     core: Mutex<Core>,
     /// Held during a long read. Locked before `core`.
@@ -260,7 +264,7 @@ impl Runtime {
             self.notify();
         }
         for line in &out.log {
-            log::log!(line.level, "{}", line.text);
+            log::log!(target: PROTOCOL, line.level, "{}", line.text);
         }
         for event in &out.events {
             log_peer_state(event);
@@ -276,6 +280,7 @@ impl Runtime {
             // Never fall back to sending plaintext.
             self.send_errors.fetch_add(1, Ordering::Relaxed);
             log::error!(
+                target: TRANSPORT,
                 "cannot encrypt datagrams, dropping them: \
                  cannot generate random bytes: {error}"
             );
@@ -292,7 +297,10 @@ impl Runtime {
         let problem = send_errors::explain(error, self.can_reach(to));
         let is_lasting = self.send_error_series.lock().is_lasting(self.now());
         if is_lasting {
-            log::warn!("cannot send datagrams, most recently to {to}: {problem}; will keep trying");
+            log::warn!(
+                target: TRANSPORT,
+                "cannot send datagrams, most recently to {to}: {problem}; will keep trying"
+            );
         }
         self.core.lock().send_failed(to, problem);
     }
@@ -403,12 +411,18 @@ impl Runtime {
 /// Logs an event if it changes the state of a peer.
 fn log_peer_state(event: &Event) {
     match event {
-        Event::PeerAlive { peer, name, .. } => log::info!("{} is alive", name.at(*peer)),
-        Event::PeerFailed { peer, name, phi: Some(phi), .. } => {
-            log::info!("{} has failed (phi {phi:.1})", name.at(*peer));
+        Event::PeerAlive { peer, name, .. } => {
+            log::info!(target: PROTOCOL, "{} is alive", name.at(*peer))
         }
-        Event::PeerFailed { peer, name, .. } => log::info!("{} has failed", name.at(*peer)),
-        Event::PeerLeft { peer, name, .. } => log::info!("{} has left", name.at(*peer)),
+        Event::PeerFailed { peer, name, phi: Some(phi), .. } => {
+            log::info!(target: PROTOCOL, "{} has failed (phi {phi:.1})", name.at(*peer));
+        }
+        Event::PeerFailed { peer, name, .. } => {
+            log::info!(target: PROTOCOL, "{} has failed", name.at(*peer))
+        }
+        Event::PeerLeft { peer, name, .. } => {
+            log::info!(target: PROTOCOL, "{} has left", name.at(*peer))
+        }
         _ => {}
     }
 }

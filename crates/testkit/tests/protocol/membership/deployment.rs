@@ -463,3 +463,11 @@ fn slow_newcomer(sim: &Sim, seed: &Node) -> Node {
     sim.run_for(secs(2));
     node
 }
+
+#[test]
+fn addresses_without_a_port_work_as_in_the_other_languages() {
+    let sim = unchecked_sim(1);
+    let address = |builder| sim.start(builder).unwrap().addr().to_string();
+    assert_eq!(address(Node::builder().bind("10.0.0.1")), "10.0.0.1:9000");
+    assert_eq!(address(Node::builder().bind("[fd00::1]")), "[fd00::1]:9000");
+}
