@@ -16,6 +16,7 @@ use crate::node::Node;
 use crate::process;
 use crate::protocol::{Core, Output};
 use crate::runtime::transport::{Transport, UdpTransport};
+use crate::runtime::{OpenStorage, saver};
 use crate::value::IntoValue;
 
 /// Configures and starts a [`Node`].
@@ -47,6 +48,8 @@ pub struct Builder {
     error: Option<Error>,
     /// A closure, so that only the programs that use a key file contain the code for it.
     pub(super) follow_key_file: Option<Box<StartHook>>,
+    /// Set along with the data directory, for the same reason.
+    open_storage: Option<OpenStorage>,
 }
 
 type StartHook = dyn FnOnce(&Node) -> Result<(), Error> + Send + Sync;
@@ -83,7 +86,7 @@ impl Config {
 #[doc(hidden)]
 impl From<Config> for Builder {
     fn from(config: Config) -> Builder {
-        Builder { config, has_bind: true, ..Builder::default() }
+        Builder { config, has_bind: true, open_storage: Some(saver::open), ..Builder::default() }
     }
 }
 
@@ -201,6 +204,7 @@ impl Builder {
     #[must_use]
     pub fn data_dir(mut self, directory: impl Into<PathBuf>) -> Self {
         self.config.data_dir = Some(directory.into());
+        self.open_storage = Some(saver::open);
         self
     }
 
@@ -432,7 +436,7 @@ impl Builder {
         };
         let fixed_port = if transport.has_fixed_port() { transport.local_addr().port() } else { 0 };
         self.config.bind.set_port(fixed_port);
-        let (node, prepared) = Node::start(self.config, transport, prepare)?;
+        let (node, prepared) = Node::start(self.config, transport, self.open_storage, prepare)?;
         if let Some(follow_key_file) = self.follow_key_file {
             follow_key_file(&node)?;
         }

@@ -50,9 +50,8 @@ use crate::member::{Name, PeerAddr};
 use crate::node::backend::Backend;
 use crate::protocol::{Core, Output};
 use crate::runtime::advertise::{self, Chooser};
-use crate::runtime::data_dir::DataDir;
 use crate::runtime::transport::Transport;
-use crate::runtime::{self, Runtime};
+use crate::runtime::{self, OpenStorage, Runtime};
 use crate::stats::Stats;
 use crate::sync::thread::{self, JoinHandle, ThreadId};
 use crate::sync::{self, Mutex};
@@ -132,14 +131,16 @@ impl Node {
     pub(crate) fn start<R>(
         mut config: Config,
         transport: Arc<dyn Transport>,
+        open_storage: Option<OpenStorage>,
         prepare: impl FnOnce(&Node) -> Result<R, Error>,
     ) -> Result<(Node, R), Error> {
         let bound = transport.local_addr();
-        // The application may change its working directory later.
-        config.data_dir = config.data_dir.map(|path| std::path::absolute(&path).unwrap_or(path));
         config.check_cluster_is_named(bound)?;
-        let (data_dir, saved) = DataDir::open(&config)?;
-        let remembered: Vec<String> = saved.addresses().map(|peer| peer.to_string()).collect();
+        let mut storage = match open_storage {
+            Some(open) => open(&mut config)?,
+            None => None,
+        };
+        let remembered = storage.as_ref().map(|it| it.remembered_peers()).unwrap_or_default();
         let (advertise, chooser) = advertise::address(&config, bound, &remembered)?;
         transport.set_source(advertise.ip());
         if !transport.can_reach(advertise) {
@@ -155,16 +156,15 @@ impl Node {
         core.set_token_secret([sync::unpredictable(), sync::unpredictable()]);
         core.set_provisional(chooser.as_ref().is_some_and(Chooser::is_provisional));
         let runtime = Runtime::new(core, transport, chooser);
-        if data_dir.is_some() {
-            let wall_ms = sync::wall_clock();
-            runtime.act(&mut Output::new(), |core, _, out| core.load(saved, wall_ms, out))?;
+        if let Some(storage) = &mut storage {
+            storage.load(&runtime)?;
         }
         let node = Node::new(Backend::Threads(runtime.clone()), bound);
         // Dropping the node isn't enough, because `prepare` may have kept a clone.
         let prepared = prepare(&node).inspect_err(|_| node.stop())?;
         node.ensure_running()?;
         runtime.start_clock();
-        let threads = runtime::start(&runtime, data_dir)?;
+        let threads = runtime::start(&runtime, storage)?;
         node.inner
             .thread_ids
             .get_or_init(|| threads.iter().map(|thread| thread.thread().id()).collect());

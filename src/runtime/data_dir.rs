@@ -36,10 +36,9 @@ struct Version {
 }
 
 impl DataDir {
-    /// Creates, locks and reads the node's data directory, if it has one.
-    pub(crate) fn open(config: &Config) -> Result<(Option<DataDir>, Saved), Error> {
-        let Some(path) = &config.data_dir else { return Ok((None, Saved::default())) };
-        let unusable = |problem| Error::DataDir { path: path.clone(), problem };
+    /// Creates, locks and reads a data directory.
+    pub(crate) fn open(path: &Path, config: &Config) -> Result<(DataDir, Saved), Error> {
+        let unusable = |problem| Error::DataDir { path: path.to_owned(), problem };
         create(path).map_err(|error| unusable(format!("cannot create it: {}", explain(&error))))?;
         let lock = lock(&path.join(LOCK)).map_err(|error| match error {
             TryLockError::WouldBlock => unusable(IN_USE.to_owned()),
@@ -47,14 +46,14 @@ impl DataDir {
         })?;
         #[cfg(unix)]
         let lock = Unshared::new(lock);
-        let mut directory = DataDir { path: path.clone(), lock, versions: Vec::new() };
+        let mut directory = DataDir { path: path.to_owned(), lock, versions: Vec::new() };
         for name in [PEERS, TABLE] {
             // A file may be missing, and loading reports any other problem.
             let _ = directory.note_version(name);
         }
         let max_bytes = config.limits.total_bytes as u64 + config.limits.map_bytes as u64;
         let saved = Saved::load(&config.cluster, &|name| read(&path.join(name), max_bytes));
-        Ok((Some(directory), saved.map_err(unusable)?))
+        Ok((directory, saved.map_err(unusable)?))
     }
 
     fn version_of(&self, name: &str) -> io::Result<Version> {

@@ -2,12 +2,13 @@
 //! unlocks it, and sends the datagrams.
 
 pub(crate) mod advertise;
-pub(crate) mod data_dir;
+mod data_dir;
 #[cfg(unix)]
 pub(crate) mod ownership;
 pub(crate) mod pollable;
 mod port;
 mod resolver;
+pub(crate) mod saver;
 mod send_errors;
 mod lock;
 pub(crate) mod subscription;
@@ -21,15 +22,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant as Clock};
 
+use crate::config::Config;
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::process;
-use crate::protocol::saving::LostFiles;
 use crate::protocol::{Core, Output};
-use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{self, Ordering};
+use crate::sync::thread::{self, JoinHandle};
 
-use data_dir::DataDir;
 use lock::Alarm;
 pub(crate) use lock::Runtime;
 
@@ -48,18 +48,33 @@ const LOG_PAUSE: Duration = Duration::from_secs(60);
 
 type ThreadBody = Box<dyn FnOnce(&Arc<Runtime>) + Send>;
 
+/// An open data directory. This is a trait so that a program without one doesn't link its code.
+pub(crate) trait Storage: Send {
+    /// The addresses of the previous run's peers. Call this before [`Storage::load`].
+    fn remembered_peers(&self) -> Vec<String>;
+
+    /// Hands what the previous run has saved to the core.
+    fn load(&mut self, runtime: &Arc<Runtime>) -> Result<(), Error>;
+
+    /// Saves changes until the node has stopped, and then one last time.
+    fn keep_saving(&mut self, runtime: &Arc<Runtime>);
+}
+
+/// The type of [`saver::open`].
+pub(crate) type OpenStorage = fn(&mut Config) -> Result<Option<Box<dyn Storage>>, Error>;
+
 /// Starts the three threads, and a fourth one if the node has a data directory.
 pub(crate) fn start(
     runtime: &Arc<Runtime>,
-    data_dir: Option<DataDir>,
+    storage: Option<Box<dyn Storage>>,
 ) -> Result<Vec<JoinHandle<()>>, Error> {
     let mut threads: Vec<(&'static str, ThreadBody)> = vec![
         ("grapevine-receiver", Box::new(receive)),
         ("grapevine-gossip", Box::new(gossip)),
         ("grapevine-detector", Box::new(detect)),
     ];
-    if let Some(data_dir) = data_dir {
-        threads.push(("grapevine-saver", Box::new(|runtime| save(runtime, data_dir))));
+    if let Some(mut storage) = storage {
+        threads.push(("grapevine-saver", Box::new(move |runtime| storage.keep_saving(runtime))));
     }
     let mut handles = Vec::with_capacity(threads.len());
     for (name, run) in threads {
@@ -179,26 +194,6 @@ fn detect(runtime: &Arc<Runtime>) {
             }
         }
         runtime.act(&mut out, Core::detect);
-    }
-}
-
-/// The saver thread, which exists because a disk can block for longer than heartbeats can wait. It
-/// saves one last time after the node has stopped.
-fn save(runtime: &Arc<Runtime>, mut data_dir: DataDir) {
-    let mut out = Output::new();
-    let mut is_running = true;
-    while is_running {
-        is_running = sleep_until_due(runtime, &runtime.save, Core::next_save);
-        runtime.act(&mut out, |core, now, _| core.begin_file_check(now));
-        let lost = LostFiles::on(&data_dir);
-        // Read the wall clock first, so that a pause here can't look like a step forward.
-        let wall_ms = sync::wall_clock();
-        if let Some(mut save) =
-            runtime.act(&mut out, |core, now, out| core.begin_save(now, wall_ms, lost, out))
-        {
-            let result = save.write_to(&mut data_dir);
-            runtime.act(&mut out, |core, _, out| core.end_save(&save, result, out));
-        }
     }
 }
 

@@ -150,7 +150,8 @@ pub(super) fn settings() -> Config {
 }
 
 pub(super) fn start_with(socket: &Arc<Socket>, config: Config) -> Result<Node, Error> {
-    Node::start(config, socket.clone(), |_| Ok(())).map(|(node, ())| node)
+    Node::start(config, socket.clone(), Some(crate::runtime::saver::open), |_| Ok(()))
+        .map(|(node, ())| node)
 }
 
 /// Starts a single node, with a subscription to its map changes. A hasty clock also causes `Paused`
@@ -159,7 +160,7 @@ pub(super) fn alone() -> (Node, Subscription, Arc<Socket>) {
     let socket = Net::default().bind(1);
     let kinds = [EventKind::Update, EventKind::Delete, EventKind::Expire];
     let subscribe = |node: &Node| Ok(node.subscribe(EventFilter::all().kinds(kinds)));
-    let (node, events) = Node::start(settings(), socket.clone(), subscribe).unwrap();
+    let (node, events) = Node::start(settings(), socket.clone(), None, subscribe).unwrap();
     (node, events, socket)
 }
 
