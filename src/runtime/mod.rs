@@ -27,8 +27,8 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::process;
 use crate::protocol::{Core, Output};
-use crate::sync::{self, Ordering};
 use crate::sync::thread::{self, JoinHandle};
+use crate::sync::{self, Ordering};
 
 use lock::Alarm;
 pub(crate) use lock::Runtime;

@@ -14,7 +14,7 @@ use crate::member::{MemberState, PeerAddr};
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::{Members, Record, Span};
+use crate::protocol::state::{Members, Record, Span, insert_sorted};
 use crate::protocol::wire::{Compare, Message, PART_BYTES, Part, put_sum};
 use crate::stats::Refusal;
 
@@ -262,7 +262,7 @@ pub(super) fn answer(cx: &mut Context, sender: &Sender, compare: &Compare<'_>, t
     }
     let sent = send_records(cx, &sender.path, &newer, MAX_ANSWERS);
     if let Some(unsent) = remainders.get(sent) {
-        different.push(*unsent);
+        insert_sorted(&mut different, *unsent, |span| span.from);
     }
     describe_ranges(cx, &sender.path, different);
 }
@@ -285,9 +285,8 @@ fn missing_from(theirs: &[Record], members: &Members, span: Span) -> impl Iterat
         .filter_map(|(peer, _)| members.record(peer))
 }
 
-/// Sends comparisons of these ranges, in at most [`MAX_ANSWERS`] datagrams.
+/// Sends comparisons of these sorted ranges, in at most [`MAX_ANSWERS`] datagrams.
 fn describe_ranges(cx: &mut Context, path: &Path, mut spans: Vec<Span>) {
-    spans.sort_unstable_by_key(|span| span.from);
     if spans.len() > MAX_ANSWERS {
         // They may not all fit, so start at a random range to give each one a chance.
         let start = cx.rng.usize(..spans.len());

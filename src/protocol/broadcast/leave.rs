@@ -1,8 +1,6 @@
 //! Graceful leave: a node announces its departure to random members until a few of them confirm
 //! that they have its whole map.
 
-use std::collections::BTreeSet;
-
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::broadcast::ids::RumorIds;
@@ -20,8 +18,8 @@ const FIRST_LISTENERS: usize = 16;
 /// Tracks the progress of this node's leave.
 #[derive(Debug)]
 pub(super) struct Leave {
-    /// The IDs of the announcements that haven't been acked.
-    unacked: BTreeSet<u16>,
+    /// The IDs of the announcements that haven't been acked, sorted.
+    unacked: Vec<u16>,
     confirmed: usize,
     next_announcement: Instant,
     /// The number of peers that get the next announcement.
@@ -32,7 +30,7 @@ pub(super) struct Leave {
 impl Leave {
     pub(super) fn new(now: Instant) -> Self {
         Leave {
-            unacked: BTreeSet::new(),
+            unacked: Vec::new(),
             confirmed: 0,
             next_announcement: now,
             next_listeners: FIRST_LISTENERS,
@@ -65,7 +63,9 @@ impl Leave {
         put_record(&mut records, &cx.members.own_record(), cx.generation());
         for receiver in receivers {
             let rumor = Rumor { id: ids.next(), records: &records, ..Rumor::default() };
-            self.unacked.insert(rumor.id);
+            if let Err(index) = self.unacked.binary_search(&rumor.id) {
+                self.unacked.insert(index, rumor.id);
+            }
             cx.send(&cx.path_to(receiver), &Message::Rumor(rumor));
         }
         self.next_announcement = again;
@@ -83,7 +83,8 @@ impl Leave {
         rumor: &Rumor<'_>,
     ) {
         for (id, _) in rumor.acks().flatten() {
-            if self.unacked.remove(&id) {
+            if let Ok(index) = self.unacked.binary_search(&id) {
+                self.unacked.remove(index);
                 self.confirmed += 1;
             }
         }

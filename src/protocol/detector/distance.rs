@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::path::Estimate;
+use crate::protocol::state::insert_sorted;
 
 /// A long round trip counts for this many intervals, because it may date from a spell of
 /// congestion.
@@ -31,7 +32,9 @@ fn measured(cx: &Context, path: &Estimate) -> Option<Duration> {
 
 fn median(cx: &Context, counts: &dyn Fn(PeerAddr) -> bool) -> Option<Duration> {
     let paths = cx.estimates.iter().filter(|(peer, _)| counts(*peer));
-    let mut distances: Vec<Duration> = paths.filter_map(|(_, path)| measured(cx, path)).collect();
-    distances.sort_unstable();
+    let mut distances = Vec::new();
+    for distance in paths.filter_map(|(_, path)| measured(cx, path)) {
+        insert_sorted(&mut distances, distance, |it| *it);
+    }
     distances.get(distances.len().checked_sub(1)? / 2).copied()
 }

@@ -10,7 +10,6 @@
 //! a node extends a suspicion if other reports have just proved false. It does the same for a
 //! member that it has only just heard of.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::instant::Instant;
@@ -34,6 +33,7 @@ const LONGEST_ROUND_TRIP: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 struct Suspicion {
+    peer: PeerAddr,
     began: Instant,
     /// The end of the current round or extension.
     due: Instant,
@@ -51,7 +51,8 @@ struct Suspicion {
 /// The peers under suspicion. Times are on the awake clock, which stops during pauses.
 #[derive(Debug, Default)]
 pub(crate) struct Suspicions {
-    suspects: BTreeMap<PeerAddr, Suspicion>,
+    /// Sorted by address.
+    suspects: Vec<Suspicion>,
     deadline: Option<Instant>,
     questions: Limiter,
     /// Suspicions that would end before this time are extended.
@@ -83,9 +84,19 @@ impl Suspicions {
         let asks = cx.rng.usize(..=cx.members.alive().len()) < ASKING as usize;
         let due = cx.awake + round_with(cx, peer);
         let asked = asks.then_some(0);
-        let suspicion =
-            Suspicion { began: cx.awake, due, rounds: 0, asked, rounds_ended: None, heard: None };
-        self.suspects.insert(peer, suspicion);
+        let suspicion = Suspicion {
+            peer,
+            began: cx.awake,
+            due,
+            rounds: 0,
+            asked,
+            rounds_ended: None,
+            heard: None,
+        };
+        match self.find(peer) {
+            Ok(index) => self.suspects[index] = suspicion,
+            Err(index) => self.suspects.insert(index, suspicion),
+        }
         self.deadline = Some(self.deadline.map_or(due, |other| other.min(due)));
     }
 
@@ -96,14 +107,14 @@ impl Suspicions {
 
     /// Notes a datagram from a peer. If that is a suspect, its refutation is a round trip away.
     pub(crate) fn hear(&mut self, awake: Instant, peer: PeerAddr) {
-        if let Some(suspicion) = self.suspects.get_mut(&peer) {
-            suspicion.heard.get_or_insert(awake);
+        if let Ok(index) = self.find(peer) {
+            self.suspects[index].heard.get_or_insert(awake);
         }
     }
 
     /// Asks every suspect again, because this node may have missed their refutations.
     pub(crate) fn ask_again(&mut self) {
-        for suspicion in self.suspects.values_mut() {
+        for suspicion in &mut self.suspects {
             suspicion.asked = Some(0);
         }
     }
@@ -122,10 +133,11 @@ impl Suspicions {
         let awake = cx.awake;
         self.drop_refuted(awake, &cx.members);
         let mut failed = Vec::new();
-        for (&peer, suspicion) in &mut self.suspects {
+        for suspicion in &mut self.suspects {
             if awake < suspicion.due {
                 continue;
             }
+            let peer = suspicion.peer;
             let round = round_with(cx, peer);
             suspicion.due = awake + round;
             suspicion.rounds += 1;
@@ -157,17 +169,20 @@ impl Suspicions {
                 failed.push(peer);
             }
         }
-        for peer in &failed {
-            self.suspects.remove(peer);
-        }
-        self.deadline = self.suspects.values().map(|suspicion| suspicion.due).min();
+        self.suspects.retain(|suspicion| failed.binary_search(&suspicion.peer).is_err());
+        self.suspects.shrink_to(self.suspects.len() * 2);
+        self.deadline = self.suspects.iter().map(|suspicion| suspicion.due).min();
         failed
     }
 
     /// Drops the suspicions whose round has ended, if their peer is no longer suspected.
     fn drop_refuted(&mut self, awake: Instant, members: &Members) {
         let is_suspected = |peer| members.get(peer).is_some_and(|member| member.is_suspected());
-        self.suspects.retain(|peer, suspicion| awake < suspicion.due || is_suspected(*peer));
+        self.suspects.retain(|suspicion| awake < suspicion.due || is_suspected(suspicion.peer));
+    }
+
+    fn find(&self, peer: PeerAddr) -> Result<usize, usize> {
+        self.suspects.binary_search_by_key(&peer, |suspicion| suspicion.peer)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::instant::Instant;
 use crate::protocol::context::Context;
 use crate::protocol::path::Path;
 use crate::protocol::serve::snapshots::{Receiver, Snapshots};
-use crate::protocol::state::{Content, Entry, Members, ValueId};
+use crate::protocol::state::{Content, Entry, Members, ValueId, insert_sorted};
 use crate::protocol::wire::{
     AnswerLimit, DeltaMessage, Digest, End, Fragment, Message, Packed, Packer, Piece, UPDATE_ROOM,
 };
@@ -218,14 +218,14 @@ pub(super) fn in_serving_order(
         let Some(served) = members.map_to_serve(digest.owner) else { continue };
         let Some(from) = served.progress.answer_from(&digest.progress) else { continue };
         let is_gap = digest.until != 0;
-        if is_gap {
+        let next = if is_gap {
             // A map's gaps are served in version order.
-            ranked.push(Ranked { rank: 0, tiebreaker: digest.until, digest });
+            Ranked { rank: 0, tiebreaker: digest.until, digest }
         } else {
             let missing = served.map.after(from).take(COUNTED_ENTRIES).count();
-            ranked.push(Ranked { rank: 1 + missing, tiebreaker: rng.u64(..), digest });
-        }
+            Ranked { rank: 1 + missing, tiebreaker: rng.u64(..), digest }
+        };
+        insert_sorted(&mut ranked, next, |it| (it.rank, it.tiebreaker));
     }
-    ranked.sort_unstable_by_key(|ranked| (ranked.rank, ranked.tiebreaker));
     ranked.into_iter().map(|ranked| ranked.digest).collect()
 }

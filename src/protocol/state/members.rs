@@ -11,6 +11,7 @@ use crate::protocol::state::own::OwnMap;
 use crate::protocol::state::peer::Peer;
 use crate::protocol::state::progress::Progress;
 use crate::protocol::state::record::{Record, Software, Status};
+use crate::protocol::state::sorted::SortedMap;
 use crate::zone::Zone;
 
 /// A range of addresses, in the order of [`PeerAddr`].
@@ -71,7 +72,7 @@ pub struct Members {
     by_name: Vec<(Name, PeerAddr)>,
     fingerprint: u64,
     /// The next expiry in each copy that has entries with a TTL.
-    deadlines: BTreeSet<(Instant, PeerAddr)>,
+    deadlines: SortedMap<(Instant, PeerAddr), ()>,
     /// The total size of all copies.
     copied_bytes: usize,
     /// The total number of entries in all copies.
@@ -134,7 +135,7 @@ impl Members {
             names: Vec::new(),
             by_name: Vec::new(),
             fingerprint: 0,
-            deadlines: BTreeSet::new(),
+            deadlines: SortedMap::new(),
             copied_bytes: 0,
             copied_entries: 0,
             awaiting: BTreeSet::new(),
@@ -449,7 +450,7 @@ impl Members {
             self.awaiting.insert(peer);
         }
         if let Some(deadline) = outline.deadline {
-            self.deadlines.insert((deadline, peer));
+            self.deadlines.insert((deadline, peer), ());
         }
     }
 
@@ -494,7 +495,7 @@ impl Members {
 
     /// The next expiry in any copy, and the owner of that map.
     pub fn next_deadline(&self) -> Option<(Instant, PeerAddr)> {
-        self.deadlines.first().copied()
+        self.deadlines.first_key().copied()
     }
 
     /// The peers with large values or transient entries that have not arrived.

@@ -38,7 +38,7 @@ pub(crate) use shared_record::SharedFields;
 pub use shared_record::{Keep, SharedRecord, Stamp};
 #[cfg(all(test, feature = "sim"))]
 pub(crate) use sorted::STEPS;
-pub(crate) use sorted::SortedMap;
+pub(crate) use sorted::{SortedMap, insert_sorted};
 pub use table::{BUCKETS, Table, TableSnapshot};
 pub(crate) use table::{KeyRange, bucket_of};
 #[cfg(feature = "sim")]

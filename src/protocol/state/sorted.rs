@@ -1,4 +1,7 @@
-//! An ordered map that is compact and cheap to clone.
+//! An ordered map that is compact and cheap to clone, and sorted insertion for short lists.
+//!
+//! Both also keep binaries small. Each type of `BTreeMap` adds about 7 kB of code, and each use of
+//! `sort` about 4 kB.
 
 use std::borrow::Borrow;
 use std::hash::{Hash, Hasher};
@@ -18,6 +21,12 @@ thread_local! {
 fn count_step() {
     #[cfg(test)]
     STEPS.set(STEPS.get() + 1);
+}
+
+/// Adds an item to a short list that is sorted by `key`, behind any with the same key.
+pub(crate) fn insert_sorted<T, K: Ord>(list: &mut Vec<T>, item: T, key: impl Fn(&T) -> K) {
+    let index = list.partition_point(|other| key(other) <= key(&item));
+    list.insert(index, item);
 }
 
 /// An ordered map, stored as a list of short sorted vectors.
@@ -61,7 +70,7 @@ impl<K, V> SortedMap<K, V> {
         self.len == 0
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> + Clone {
         self.iter_at(Place::default())
     }
 
@@ -139,7 +148,7 @@ impl<K, V> SortedMap<K, V> {
         }
     }
 
-    fn iter_at(&self, place: Place) -> impl Iterator<Item = (&K, &V)> {
+    fn iter_at(&self, place: Place) -> impl Iterator<Item = (&K, &V)> + Clone {
         let first = self.chunks().get(place.chunk).map_or(&[][..], |chunk| &chunk[place.index..]);
         let later = self.chunks().iter().skip(place.chunk + 1).flat_map(|chunk| chunk.iter());
         first.iter().chain(later).map(|(key, value)| {
@@ -211,6 +220,15 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         Some(item)
     }
 
+    /// Removes the keys that `is_kept` rejects.
+    pub(crate) fn retain(&mut self, is_kept: impl Fn(&K) -> bool) {
+        for key in self.clone().keys() {
+            if !is_kept(key) {
+                self.remove(key);
+            }
+        }
+    }
+
     /// The list of chunks, guaranteed to be nonempty and not shared with any clone.
     fn chunks_mut(&mut self) -> &mut Vec<Chunk<K, V>> {
         Arc::make_mut(self.chunks.get_or_insert_with(|| Arc::new(vec![Arc::default()])))
@@ -226,7 +244,7 @@ impl<K, V> Default for SortedMap<K, V> {
 /// Maps with the same items are equal, regardless of how they are divided into chunks.
 impl<K: PartialEq, V: PartialEq> PartialEq for SortedMap<K, V> {
     fn eq(&self, other: &Self) -> bool {
-        self.len == other.len && self.iter().eq(other.iter())
+        self.len == other.len && self.iter().zip(other.iter()).all(|(one, other)| one == other)
     }
 }
 
@@ -262,6 +280,10 @@ mod tests {
                 model.insert(key, step);
             } else {
                 assert_eq!(map.remove(&key), model.remove_entry(&key));
+            }
+            if step % 1_000 == 999 {
+                map.retain(|key| key % 100 < 40);
+                model.retain(|key, _| key % 100 < 40);
             }
             let key = rng.u32(..400);
             assert_eq!(map.get(&key), model.get(&key));

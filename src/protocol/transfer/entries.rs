@@ -9,7 +9,7 @@ use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::Path;
-use crate::protocol::state::{Applied, Delta, Members, Progress, ValueId};
+use crate::protocol::state::{Applied, Delta, Members, Progress, ValueId, insert_sorted};
 use crate::protocol::transfer::assembly::Assembly;
 use crate::protocol::wire::{
     AnswerLimit, DIGEST_BYTES, Deltas, Digest, DigestMessage, Entries, Message, OwnerDelta, Piece,
@@ -198,11 +198,12 @@ impl EntriesTransfer {
     /// The digests that request every entry after `progress` that isn't already buffered.
     fn digests(&self, owner: PeerAddr, mut progress: Progress) -> Vec<Digest> {
         let buffered = self.buffer.iter().filter(|buffered| buffered.owner == owner);
-        let mut heads: Vec<Delta> = buffered.map(|buffered| buffered.delta).collect();
-        heads.retain(|delta| {
-            delta.generation == progress.generation && delta.from > progress.start_for(delta)
-        });
-        heads.sort_unstable_by_key(|delta| delta.from);
+        let mut heads = Vec::new();
+        for delta in buffered.map(|buffered| buffered.delta) {
+            if delta.generation == progress.generation && delta.from > progress.start_for(&delta) {
+                insert_sorted(&mut heads, delta, |head| head.from);
+            }
+        }
         let mut digests = Vec::new();
         let mut has_last = false;
         for delta in heads {

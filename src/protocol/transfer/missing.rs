@@ -26,7 +26,7 @@ impl MissingEntries {
 }
 
 /// A map with large values that have not arrived.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct MissingValues {
     /// The member that announced the latest of them first. It knew of that one before this node
     /// did, so following the sources rarely leads in a circle, and their promises are worth a wait.

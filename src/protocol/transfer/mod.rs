@@ -13,7 +13,7 @@ mod running;
 mod servers;
 mod value;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::config::Limits;
@@ -22,7 +22,7 @@ use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::maps;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::{Awaited, Members, Peer, Progress, ValueKind};
+use crate::protocol::state::{Awaited, Members, Peer, Progress, SortedMap, ValueKind};
 use crate::protocol::wire::{
     AnswerLimit, DIGEST_BYTES, DeltaMessage, End, Piece, UPDATE_DATAGRAMS,
 };
@@ -51,8 +51,8 @@ const BEHIND_AFTER: Duration = Duration::from_secs(1);
 pub(super) struct Transfers {
     /// In the order of their last requests. Those without a pending one are waiting for room.
     running: Vec<Transfer>,
-    entries: BTreeMap<PeerAddr, MissingEntries>,
-    values: BTreeMap<PeerAddr, MissingValues>,
+    entries: SortedMap<PeerAddr, MissingEntries>,
+    values: SortedMap<PeerAddr, MissingValues>,
     /// The owners in `values` that are waiting for their next turn.
     turns: VecDeque<PeerAddr>,
     /// Whether anything has happened that may allow a new transfer to start.
@@ -84,11 +84,12 @@ impl Transfers {
         }
         let source = servers::nearest(cx, source, owner);
         let new = MissingEntries { source, progress, is_recent, since: cx.now };
-        let missing = self.entries.entry(owner).or_insert(new);
+        let mut missing = self.entries.get(&owner).copied().unwrap_or(new);
         if !progress.is_behind(&missing.progress) {
             missing.source = source;
             missing.progress = progress;
         }
+        self.entries.insert(owner, missing);
         self.has_changed = true;
     }
 
@@ -97,12 +98,10 @@ impl Transfers {
         // An owner may serve only one member at a time, so `source` could be waiting for this node.
         let from_owner = self.running.iter().find(|it| it.is_getting_value_from(owner));
         let source = from_owner.map_or(source, |transfer| transfer.server);
-        let new = || MissingValues { source, lead: 0, since: None };
-        let missing = self.values.entry(owner).or_insert_with(new);
-        missing.source = source;
-        if missing.since.is_none() {
-            missing.since = Some(now);
-        }
+        let old = self.values.get(&owner);
+        let lead = old.map_or(0, |missing| missing.lead);
+        let since = old.and_then(|missing| missing.since).or(Some(now));
+        self.values.insert(owner, MissingValues { source, lead, since });
         self.queue(owner);
     }
 
@@ -125,7 +124,7 @@ impl Transfers {
                 if is_alive { Some(cx.path_to(owner)) } else { servers::random(cx, owner) };
             let (Some(source), Some(member)) = (source, cx.members.get(owner)) else { continue };
             let lacks_values = if is_alive {
-                !self.values.contains_key(&owner)
+                self.values.get(&owner).is_none()
             } else {
                 let is_orphaned = |it: &MissingValues| !cx.members.is_alive(it.source.peer());
                 let mut transient =
@@ -141,9 +140,9 @@ impl Transfers {
             }
         }
         let lacks_values = |member: &Peer| !member.map().has_all_values();
-        self.values.retain(|owner, _| cx.members.get(*owner).is_some_and(lacks_values));
+        self.values.retain(|owner| cx.members.get(*owner).is_some_and(lacks_values));
         // What has been postponed may be due by now, or forgotten.
-        self.entries.retain(|owner, _| cx.members.get(*owner).is_some());
+        self.entries.retain(|owner| cx.members.get(*owner).is_some());
         self.turns.retain(|owner| cx.members.get(*owner).is_some());
         self.has_changed = true;
     }
@@ -553,7 +552,7 @@ impl Transfers {
             // Rumors may have brought some of the entries while they were waiting.
             owners.retain(|(owner, _)| {
                 let missing = self.entries.remove(owner);
-                missing.is_some_and(|missing| lacks(cx, *owner, &missing.progress))
+                missing.is_some_and(|(_, missing)| lacks(cx, *owner, &missing.progress))
             });
             if !owners.is_empty() {
                 let target = Target::Entries(EntriesTransfer::new(owners, scope, oldest.is_recent));
