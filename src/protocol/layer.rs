@@ -43,6 +43,8 @@ pub(crate) struct News {
     pub(crate) changes: Vec<(PeerAddr, Key)>,
     /// The shared keys that were set, deleted or have expired.
     pub(crate) shared: Vec<Key>,
+    /// When this node last learned that a peer had reported it as failed, however long ago.
+    pub(crate) reported_failed: Option<Instant>,
 }
 
 /// A layer's access to the core.
@@ -63,10 +65,6 @@ impl Maps<'_> {
 
     pub(crate) fn has_joined(&self) -> bool {
         self.0.has_joined()
-    }
-
-    pub(crate) fn was_reported_failed_since(&self, since: Instant) -> bool {
-        self.0.reported_failed > Some(since)
     }
 
     pub(crate) fn is_table_readable(&self) -> bool {
@@ -177,13 +175,14 @@ impl Layers {
     }
 
     /// Tells the layers about the current step.
-    pub(super) fn update(&mut self, cx: &mut Context) {
+    pub(super) fn update(&mut self, cx: &mut Context, reported_failed: Option<Instant>) {
         if self.list.is_empty() {
             return;
         }
         let news = News {
             changes: cx.take_reserved_changes(),
             shared: std::mem::take(&mut cx.shared_changes),
+            reported_failed,
         };
         for layer in &mut self.list {
             layer.update(&mut Maps(cx), &news);

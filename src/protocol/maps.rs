@@ -161,18 +161,10 @@ pub(super) fn delete(cx: &mut Context, key: &str) -> Option<u64> {
 
 /// The urgency of the write to one of this node's keys that is about to happen.
 fn urgency_of(cx: &mut Context, key: &str) -> Urgency {
-    const PRECISION: Duration = Duration::from_secs(1);
-    let recent = &mut cx.recent_versions;
-    while recent.front().is_some_and(|(time, _)| cx.now - *time > ROUTINE_WITHIN) {
-        recent.pop_front();
-    }
-    if recent.back().is_none_or(|(time, _)| cx.now - *time >= PRECISION) {
-        recent.push_back((cx.now, cx.members.own().progress().max_version));
-    }
-    let is_recent = |old: &Entry| recent.front().is_some_and(|(_, version)| old.version > *version);
+    let old_version = cx.members.own_version_before(cx.now, ROUTINE_WITHIN);
     if is_transient(key) {
         Urgency::Awaited
-    } else if cx.members.own().map().get(key).is_some_and(is_recent) {
+    } else if cx.members.own().map().get(key).is_some_and(|entry| entry.version > old_version) {
         Urgency::Routine
     } else {
         Urgency::Rare

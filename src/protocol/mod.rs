@@ -7,9 +7,9 @@
 
 // Each module may use only the modules declared before it, and a test enforces that. The first
 // group is shared by all components.
+mod clock;
 pub(crate) mod state;
 pub(crate) mod wire;
-mod clock;
 mod output;
 mod path;
 mod incidents;

@@ -27,6 +27,7 @@ pub(super) struct Verdicts {
     untold: Vec<Verdict>,
     /// A peer that has listed this node as failed since the last event.
     reporter: Option<PeerAddr>,
+    last_event: Option<Instant>,
 }
 
 /// A failure that this node has reported to its application.
@@ -52,6 +53,11 @@ impl Verdicts {
     pub(super) fn add(&mut self, peer: PeerAddr, generation: u64) {
         self.untold.retain(|verdict| verdict.peer != peer);
         self.untold.push(Verdict { peer, generation, was_sent: false, ping: None });
+    }
+
+    /// When this node last told its application that a peer had reported it as failed.
+    pub(super) fn last_event(&self) -> Option<Instant> {
+        self.last_event
     }
 
     pub(super) fn handle_interval(&mut self, cx: &mut Context) {
@@ -87,7 +93,7 @@ impl Verdicts {
             self.untold.retain(|it| it.peer != sender.peer || it.ping != Some(ping.id));
         } else if let Some(ago) = ping.failed_ago
             // One event covers all the reports before it.
-            && cx.reported_failed.is_none_or(|last| ago < cx.now - last)
+            && self.last_event.is_none_or(|last| ago < cx.now - last)
         {
             self.reporter = Some(sender.peer);
             self.emit(cx);
@@ -96,9 +102,9 @@ impl Verdicts {
 
     /// Emits the event if it is due, which is at most once per interval.
     fn emit(&mut self, cx: &mut Context) {
-        let is_due = cx.reported_failed.is_none_or(|last| cx.now - last >= cx.config.interval);
+        let is_due = self.last_event.is_none_or(|last| cx.now - last >= cx.config.interval);
         let Some(peer) = self.reporter.take_if(|_| is_due) else { return };
-        cx.reported_failed = Some(cx.now);
+        self.last_event = Some(cx.now);
         let name = cx.members.name(peer);
         cx.out.log(Level::Info, format!("{} had reported this node as failed", name.at(peer)));
         cx.out.events.push(Event::ReportedFailed { peer, name });

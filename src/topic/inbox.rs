@@ -118,7 +118,7 @@ impl Inbox {
         }
         // This comes last, because the step that ends the join may still bring old messages.
         if maps.has_joined() {
-            self.check_for_losses(maps);
+            self.check_for_losses(maps, news);
         }
     }
 
@@ -144,7 +144,7 @@ impl Inbox {
     }
 
     /// Starts listening if this node has just joined, and reports losses that leave no gap.
-    fn check_for_losses(&mut self, maps: &mut Maps<'_>) {
+    fn check_for_losses(&mut self, maps: &mut Maps<'_>, news: &News) {
         let since = *self.listening_since.get_or_insert(maps.now());
         let has_all = |&Departure { peer, generation, version, .. }: &Departure| {
             counted(&self.streams, peer, generation) >= version
@@ -157,7 +157,7 @@ impl Inbox {
         // refute.
         let status = maps.members().own_record().status;
         let was_suspected = *self.first_status.get_or_insert(status) != status
-            || maps.was_reported_failed_since(since);
+            || news.reported_failed > Some(since);
         let soon = RETENTION.max(maps.config().interval * REFUTATION_INTERVALS);
         let relied = self.relied_on_clock.take_if(|_| was_suspected);
         let may_have_misjudged = relied.is_some_and(|time| maps.now() - time < soon);

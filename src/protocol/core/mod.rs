@@ -677,7 +677,7 @@ impl Core {
         // A join may have changed this node's generation, or the holder of a name.
         self.route_notices();
         if !self.has_left() {
-            self.layers.update(&mut self.cx);
+            self.layers.update(&mut self.cx, self.verdicts.last_event());
         }
 
         // The rest of this function passes all changes on, and causes no notices of its own.

@@ -317,7 +317,7 @@ fn warn_if_needed(cx: &mut Context, tombstone: &SharedRecord) {
         return;
     };
     let age = cx.adjusted_wall_micros().saturating_sub(tombstone.stamp().written()) / 1_000_000;
-    if age < RECENT_DELETION && allows_once_an_hour(&mut cx.tombstone_warnings, cx.now) {
+    if age < RECENT_DELETION && allows_once_an_hour(&mut cx.table.tombstone_warnings, cx.now) {
         let text = format!(
             "more than {limit} different shared keys {keys} were deleted within ten days, so the \
              oldest deletions are being forgotten, and a member that has been away since then \
@@ -334,7 +334,7 @@ fn allows_once_an_hour(limiter: &mut Limiter, now: Instant) -> bool {
 fn warn_if_ahead(cx: &mut Context, key: &str, record: &SharedRecord) {
     let stamp = record.stamp();
     let seconds = stamp.written().saturating_sub(cx.adjusted_wall_micros()) / 1_000_000;
-    if seconds > MAX_SKEW && cx.timestamp_warnings.allows_once_a_minute(cx.now) {
+    if seconds > MAX_SKEW && cx.table.timestamp_warnings.allows_once_a_minute(cx.now) {
         let writer = stamp.writer;
         let text = format!(
             "the shared key {key:?} was written {seconds} s in the future, so that write wins over \

@@ -1,6 +1,7 @@
 //! The table of all members that a node knows, including itself.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::{MemberState, Name, PeerAddr};
@@ -167,6 +168,11 @@ impl Members {
     /// This node's map.
     pub fn own(&self) -> &OwnMap {
         &self.own
+    }
+
+    /// See [`OwnMap::version_before`].
+    pub(crate) fn own_version_before(&mut self, now: Instant, period: Duration) -> u64 {
+        self.own.version_before(now, period)
     }
 
     /// Changes this node's map.

@@ -1,6 +1,7 @@
 //! A node's own map: the only place where entries are written.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use crate::config::{Limits, MAX_KEY_BYTES};
 use crate::instant::Instant;
@@ -73,6 +74,8 @@ pub struct OwnMap {
     map: Map,
     /// The time and version of each tombstone, oldest first. Some may have been overwritten since.
     tombstones: VecDeque<(Instant, u64)>,
+    /// The versions that the map had reached about once a second, oldest first.
+    recent_versions: VecDeque<(Instant, u64)>,
 }
 
 impl OwnMap {
@@ -85,6 +88,7 @@ impl OwnMap {
             gc_version: 0,
             map: Map::default(),
             tombstones: VecDeque::new(),
+            recent_versions: VecDeque::new(),
         }
     }
 
@@ -108,6 +112,20 @@ impl OwnMap {
         self.generation = generation;
         self.map.drop_tombstones(0, u64::MAX);
         self.tombstones.clear();
+    }
+
+    /// The version that the map had about `period` ago. It also takes note of the current one, so
+    /// call it before every write, with the same period.
+    pub(super) fn version_before(&mut self, now: Instant, period: Duration) -> u64 {
+        const PRECISION: Duration = Duration::from_secs(1);
+        let recent = &mut self.recent_versions;
+        while recent.front().is_some_and(|(time, _)| now - *time > period) {
+            recent.pop_front();
+        }
+        if recent.back().is_none_or(|(time, _)| now - *time >= PRECISION) {
+            recent.push_back((now, self.version));
+        }
+        recent.front().map_or(self.version, |(_, version)| *version)
     }
 
     /// Sets a key. Returns `None` if it already has this value and deadline.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use siphasher::sip::SipHasher13;
 
 use crate::instant::Instant;
+use crate::protocol::clock::Limiter;
 use crate::protocol::state::map::MapSize;
 use crate::protocol::state::shared_record::SharedRecord;
 use crate::protocol::state::sorted::SortedMap;
@@ -48,6 +49,9 @@ pub struct Table {
     expiries: Tombstones,
     changes: u64,
     last_dropped: u64,
+    /// For records from the future, and for tombstones that are dropped early.
+    pub(crate) timestamp_warnings: Limiter,
+    pub(crate) tombstone_warnings: Limiter,
 }
 
 impl Table {
