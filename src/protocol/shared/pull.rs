@@ -13,7 +13,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::path::{MIN_WINDOW, Path, Sender};
-use crate::protocol::shared::merge;
+use crate::protocol::shared::writes::merge;
 use crate::protocol::state::{
     BUCKETS, KeyRange, SharedRecord, SortedMap, Table, ValueId, bucket_of,
 };
