@@ -9,7 +9,7 @@ use crate::protocol::Core;
 use crate::protocol::saving::Saver;
 
 /// How long a node that is dropped waits for peers that don't answer.
-const DROP_PATIENCE: Duration = Duration::from_secs(2);
+const DROP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Not everything that a leave waits for is an event, so it has to poll.
 const POLL: Duration = Duration::from_millis(10);
 const SHORTEST_POLL: Duration = Duration::from_millis(1);
@@ -71,7 +71,7 @@ pub fn log_lost_writes(left: &Result<(), Error>) {
 
 impl Inner {
     pub(super) fn leave_on_drop(&self) {
-        log_lost_writes(&self.leave(DROP_PATIENCE, Limit::Soft));
+        log_lost_writes(&self.leave(DROP_TIMEOUT, Limit::Soft));
     }
 
     fn leave(&self, timeout: Duration, limit: Limit) -> Result<(), Error> {

@@ -36,7 +36,7 @@ impl Node {
             return Ok(Duration::ZERO);
         }
         let id = self.write(|core, now, out| core.begin_ping(now, member.peer, out))?;
-        self.wait_until(timeout, |node| node.with_core(|core, _| core.round_trip(id).is_some()));
+        self.wait_until(timeout, |node| node.with_core(|core, _| core.rtt(id).is_some()));
         let round_trip = self.inner.backend.act(|core, _, _| core.end_ping(id));
         self.ensure_running()?;
         round_trip.ok_or(Error::NoAnswer { name, timeout })

@@ -2,7 +2,7 @@
 //!
 //! Messages live in their sender's map. A restart replaces that map, and nobody fetches the map of
 //! a member that came and went unnoticed. Only the members that were present know what it held, so
-//! every node is a witness, whether or not it uses topics. A departure causes traffic only if the
+//! every node keeps track, whether or not it uses topics. A departure causes traffic only if the
 //! member is known to have published.
 
 use std::collections::VecDeque;
@@ -21,7 +21,7 @@ pub(crate) const RETENTION: Duration = TRANSIENT_TTL;
 /// The TTL of [`COUNT_KEY`], which is as long as the longest grace period.
 pub(crate) const COUNT_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 
-const MAX_KEPT: usize = 1_024;
+const MAX_DEPARTURES: usize = 1_024;
 /// The shortest time between two rounds of gossip about departures.
 const ROUND: Duration = Duration::from_secs(1);
 /// The number of rounds that are left to reach a member that was away for [`RETENTION`].
@@ -34,7 +34,7 @@ const UNKNOWN_PERIOD_MS: u64 = 10_000;
 #[derive(Debug)]
 pub(crate) struct Departures {
     /// In the order of their last change.
-    kept: VecDeque<Kept>,
+    kept: VecDeque<KnownDeparture>,
     revision: u64,
     /// The age up to which a publisher's departure is passed on.
     spread_for: Duration,
@@ -46,7 +46,7 @@ pub(crate) struct Departures {
 }
 
 #[derive(Debug)]
-struct Kept {
+struct KnownDeparture {
     /// Its age refers to the time of the last change.
     departure: Departure,
     changed: Instant,
@@ -198,7 +198,7 @@ impl Departures {
                 return known;
             }
             self.kept.remove(index);
-        } else if self.kept.len() >= MAX_KEPT {
+        } else if self.kept.len() >= MAX_DEPARTURES {
             let dispensable = self.kept.iter().position(|kept| !self.is_news(&kept.at(now)));
             self.has_gap |= dispensable.is_none();
             self.kept.remove(dispensable.unwrap_or(0));
@@ -207,7 +207,7 @@ impl Departures {
             self.last_of_publisher = Some(now);
         }
         self.revision += 1;
-        self.kept.push_back(Kept {
+        self.kept.push_back(KnownDeparture {
             departure,
             changed: now,
             mentioned: now,
@@ -228,13 +228,13 @@ impl Departures {
 }
 
 impl Departure {
-    /// Whether the witness has seen any sign of a message.
+    /// Whether its reporter has seen any sign of a message.
     pub(crate) fn has_published(&self) -> bool {
         self.version > 0
     }
 }
 
-impl Kept {
+impl KnownDeparture {
     fn at(&self, now: Instant) -> Departure {
         let age = self.departure.age.saturating_add(now - self.changed);
         Departure { age, ..self.departure }
@@ -306,7 +306,7 @@ mod tests {
             departures.hear(Instant::ZERO, Departure { generation, has_left: true, ..unknown(0) });
         }
         let news = departures.handle_interval(Instant::ZERO, 0);
-        assert_eq!(news.len(), MAX_KEPT);
+        assert_eq!(news.len(), MAX_DEPARTURES);
         assert!(news.contains(&unknown(0)));
     }
 }

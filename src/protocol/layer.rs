@@ -16,7 +16,7 @@ use crate::protocol::context::Context;
 use crate::protocol::departures::Departures;
 use crate::protocol::state::{Entry, Map, Members};
 use crate::protocol::wire::Departure;
-use crate::protocol::{maps, witness};
+use crate::protocol::{departure_gossip, maps};
 use crate::stats::{Refusal, Stats};
 use crate::value::{Key, Value};
 
@@ -85,8 +85,8 @@ impl Maps<'_> {
     }
 
     /// The estimated round trip to an arbitrary member.
-    pub(crate) fn round_trip(&self) -> Duration {
-        self.0.round_trip.mean()
+    pub(crate) fn rtt(&self) -> Duration {
+        self.0.rtt.smoothed()
     }
 
     /// Whether every neighbor has fallen behind on this node's own map.
@@ -100,8 +100,8 @@ impl Maps<'_> {
 
     /// Asks a few peers whether they know more about these departures.
     pub(crate) fn ask_about(&mut self, departures: Vec<Departure>) {
-        const WITNESSES: usize = 3;
-        witness::tell(self.0, departures, WITNESSES);
+        const PEERS: usize = 3;
+        departure_gossip::tell(self.0, departures, PEERS);
     }
 
     /// A member's map, whether or not the member is alive.

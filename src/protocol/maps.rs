@@ -9,11 +9,11 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::{Context, Notice, ROUTINE_WITHIN, Urgency};
-use crate::protocol::listing;
 use crate::protocol::path::Path;
 use crate::protocol::state::{
     Applied, Change, Entry, Map, Members, OwnMap, Peer, Replica, is_transient,
 };
+use crate::protocol::view;
 use crate::protocol::wire::{OwnerDelta, UPDATE_BYTES, UPDATE_ENTRY_BYTES};
 use crate::value::{Key, NAME_KEY, RESERVED_PREFIX, Value};
 
@@ -100,7 +100,7 @@ pub(super) fn update(
         let limits = &cx.config.limits;
         cx.members.change_own(|own| own.bind_together(cx.now, from, &keys, limits, changed));
         for change in rewritten {
-            listing::own_map_changed(cx, change);
+            view::own_map_changed(cx, change);
         }
     }
     Ok(())
@@ -180,7 +180,7 @@ fn write(
     let from = cx.members.own().progress().max_version;
     let Some(change) = cx.members.change_own(|own| write(own, cx.now)) else { return false };
     note_for_layers(&mut cx.reserved_changes, cx.members.me(), change.key());
-    listing::own_map_changed(cx, change);
+    view::own_map_changed(cx, change);
     if cx.members.own().progress().max_version > from {
         cx.notify(Notice::MapChanged(cx.me(), from, urgency));
     }
@@ -313,11 +313,11 @@ pub(super) fn change_member(
                 is_name_affected = true;
             }
             note_for_layers(&mut cx.reserved_changes, owner, change.key());
-            cx.out.events.push(listing::event_of(owner, &name, generation, cx.now, change));
+            cx.out.events.push(view::event_of(owner, &name, generation, cx.now, change));
         });
         member.is_arriving()
     });
-    listing::review_changes(cx, owner, first_event, is_name_affected);
+    view::review_changes(cx, owner, first_event, is_name_affected);
     if is_arriving == Some(true) {
         cx.notify(Notice::MapArriving(owner));
     }

@@ -15,13 +15,13 @@ mod path;
 mod incidents;
 mod bursts;
 pub(crate) mod departures;
-mod headway;
+mod leave_progress;
 mod readiness;
 mod context;
 mod ring;
 // Components.
 mod admission;
-mod listing;
+mod view;
 mod maps;
 mod membership;
 pub(crate) mod detector;
@@ -33,8 +33,8 @@ mod serve;
 mod shared;
 mod ping;
 pub(crate) mod saving;
-pub(crate) mod witness;
-mod verdicts;
+pub(crate) mod departure_gossip;
+mod failure_notices;
 pub(crate) mod layer;
 // The state machine that ties them together.
 mod core;

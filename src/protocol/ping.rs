@@ -19,7 +19,7 @@ struct Sent {
     id: PingId,
     peer: PeerAddr,
     at: Instant,
-    round_trip: Option<Duration>,
+    rtt: Option<Duration>,
 }
 
 /// The pings that the application is waiting for, at most one per thread.
@@ -35,13 +35,13 @@ impl Pings {
         self.last_id = self.last_id.wrapping_add(1);
         let id = PingId(self.last_id);
         cx.send_ping(peer, id.0);
-        self.sent.push(Sent { id, peer, at: cx.now, round_trip: None });
+        self.sent.push(Sent { id, peer, at: cx.now, rtt: None });
         id
     }
 
     /// The round trip of a ping, once it has been answered.
-    pub(super) fn round_trip(&self, id: PingId) -> Option<Duration> {
-        self.sent.iter().find(|sent| sent.id == id)?.round_trip
+    pub(super) fn rtt(&self, id: PingId) -> Option<Duration> {
+        self.sent.iter().find(|sent| sent.id == id)?.rtt
     }
 
     pub(super) fn end(&mut self, id: PingId) {
@@ -57,7 +57,7 @@ impl Pings {
         }
         let is_answered = |sent: &&mut Sent| sent.id.0 == ping.id && sent.peer == sender.peer;
         if let Some(sent) = self.sent.iter_mut().find(is_answered) {
-            sent.round_trip.get_or_insert(cx.now - sent.at);
+            sent.rtt.get_or_insert(cx.now - sent.at);
             cx.out.has_progress = true;
         }
     }

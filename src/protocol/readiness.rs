@@ -68,7 +68,7 @@ pub(super) enum Heard {
     Newcomer,
     /// The same, and the peer vouches for this node's table: they are equal, and either have keys
     /// or belong to two seeds.
-    Witness,
+    SameTable,
     /// A peer that is ready agrees on the members.
     ReadyPeer,
 }
@@ -101,10 +101,10 @@ pub(super) fn next(state: Readiness, facts: Facts) -> Readiness {
         (Role::Seed, Heard::Signs) if waited == Waited::Long => Readiness::Ready,
 
         // Starting a cluster with other newcomers.
-        (Role::Seed | Role::StandIn, Heard::Newcomer | Heard::Witness) if has_waited => {
+        (Role::Seed | Role::StandIn, Heard::Newcomer | Heard::SameTable) if has_waited => {
             Readiness::Fetching
         }
-        (Role::BlankSeed, Heard::Witness) if has_waited => Readiness::Fetching,
+        (Role::BlankSeed, Heard::SameTable) if has_waited => Readiness::Fetching,
 
         _ => Readiness::Searching,
     }
@@ -152,7 +152,7 @@ mod tests {
         for is_address_provisional in [false, true] {
             for role in [Unsought, Seed, BlankSeed, StandIn, Follower] {
                 for waited in [Waited::Briefly, Waited::Enough, Waited::Long] {
-                    for heard in [Nothing, Signs, Peers, Newcomer, Witness, ReadyPeer] {
+                    for heard in [Nothing, Signs, Peers, Newcomer, SameTable, ReadyPeer] {
                         for fetch in [Fetch::Idle, Fetch::Running, Fetch::Complete] {
                             all.push(Facts { is_address_provisional, role, waited, heard, fetch });
                         }

@@ -362,7 +362,7 @@ impl SharedWrite {
     ) -> Result<(), Error> {
         self.node.write(|core, now, out| {
             core.request_receipt(now, self.change, out);
-            core.hurry_save(self.change);
+            core.save_at_once(self.change);
             Ok(())
         })?;
         let is_settled = |core: &Core, _| {

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
+use crate::protocol::departure_gossip::is_refuted;
 use crate::protocol::departures::RETENTION;
 use crate::protocol::layer::Maps;
 use crate::protocol::wire::Departure;
-use crate::protocol::witness::is_refuted;
 
 /// How long to wait for a departed member's next message, or for word that it left gracefully.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The round trips to wait on top of that, because the messages may have to be fetched.
 const ROUND_TRIPS: u32 = 4;
 const RECHECK: Duration = Duration::from_secs(1);
@@ -64,10 +64,10 @@ impl Losses {
                 !is_complete && !is_refuted(maps.members(), departure)
             });
             has_lost |= self.doubts.len() > MAX_DOUBTS;
-            let patience = PATIENCE + maps.round_trip() * ROUND_TRIPS;
+            let timeout = TIMEOUT + maps.rtt() * ROUND_TRIPS;
             has_lost |= self.doubts.values().any(|doubt| {
-                now - doubt.last_arrival >= patience
-                    && !maps.departures().has_offer_since(now - patience, &doubt.departure)
+                now - doubt.last_arrival >= timeout
+                    && !maps.departures().has_offer_since(now - timeout, &doubt.departure)
             });
             questions = self.doubts.values().map(|doubt| doubt.at(now)).collect();
         }
@@ -106,7 +106,7 @@ impl Losses {
         added
     }
 
-    /// After a long isolation, no witness may be left who knows that this node was away. But if all
+    /// After a long isolation, no member may be left who knows that this node was away. But if all
     /// peers have only just started, it is they who were away.
     fn has_ended_long_isolation(&mut self, maps: &Maps<'_>) -> bool {
         let now = maps.now();

@@ -149,7 +149,7 @@ impl Outbox {
     }
 
     fn allow_time_to_spread(&mut self, maps: &Maps<'_>) {
-        self.spread_by = maps.now() + SPREADING_TIME + maps.round_trip() * SPREADING_ROUND_TRIPS;
+        self.spread_by = maps.now() + SPREADING_TIME + maps.rtt() * SPREADING_ROUND_TRIPS;
     }
 
     fn encode(&self, body: Option<Body>) -> Value {

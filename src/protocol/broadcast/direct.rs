@@ -19,7 +19,7 @@ use crate::member::PeerAddr;
 use crate::protocol::broadcast::link::Role;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
-use crate::protocol::path::{LOCAL_ROUND_TRIP, is_much_longer};
+use crate::protocol::path::{LOCAL_RTT, is_much_longer};
 use crate::protocol::ring::Ring;
 use crate::protocol::state::Members;
 use crate::protocol::wire::{Message, Ping};
@@ -231,10 +231,10 @@ impl Search {
         let is_answered = |pinged: &mut Pinged| pinged.id == id && pinged.peer == peer;
         let Some(pinged) = self.pinged.extract_if(.., is_answered).next() else { return false };
         let now = cx.now;
-        if now - pinged.at > LOCAL_ROUND_TRIP || !cx.members.is_alive(peer) {
+        if now - pinged.at > LOCAL_RTT || !cx.members.is_alive(peer) {
             return false;
         }
-        cx.estimate_mut(peer).sample(now, now - pinged.at);
+        cx.path_state_mut(peer).sample(now, now - pinged.at);
         if now >= self.needed_until {
             // It is a neighbor, because the search hasn't begun.
             return false;
@@ -260,12 +260,12 @@ impl Search {
 }
 
 fn is_slow(cx: &Context, peer: PeerAddr) -> bool {
-    is_far(cx, peer) || cx.estimate(peer).is_congested(cx.now)
+    is_far(cx, peer) || cx.path_state(peer).is_congested(cx.now)
 }
 
 /// A peer on the same host may be busy, but it is never far.
 fn is_far(cx: &Context, peer: PeerAddr) -> bool {
     let ip = peer.socket_addr().ip();
     let is_on_this_host = ip.is_loopback() || ip == cx.me().socket_addr().ip();
-    !is_on_this_host && is_much_longer(cx.estimate(peer).base(), LOCAL_ROUND_TRIP)
+    !is_on_this_host && is_much_longer(cx.path_state(peer).min_rtt(), LOCAL_RTT)
 }

@@ -168,7 +168,7 @@ impl Link {
         };
         // The mesh delivers the change anyway, so it isn't worth a place in a queue.
         let is_paused =
-            self.role != Role::Neighbor && cx.estimate(self.peer).is_congested(cx.now - PAUSE);
+            self.role != Role::Neighbor && cx.path_state(self.peer).is_congested(cx.now - PAUSE);
         if !is_needed || is_paused {
             return;
         }
@@ -202,8 +202,8 @@ impl Link {
     pub(super) fn has_backlog(&self, now: Instant) -> bool {
         // Leftovers from one batch aren't a backlog if the next batch clears them.
         let shortest = if self.is_blocked_by_shared { SHARED_BACKLOG_AFTER } else { BACKLOG_AFTER };
-        let patience = shortest.max(self.period * 2);
-        let is_blocked = self.blocked_since.is_some_and(|since| now - since >= patience);
+        let timeout = shortest.max(self.period * 2);
+        let is_blocked = self.blocked_since.is_some_and(|since| now - since >= timeout);
         let is_queue_stuck = is_blocked && self.queue.has_maps() && !self.is_silent();
         is_queue_stuck || self.lag(now).is_behind
     }
@@ -226,7 +226,7 @@ impl Link {
     /// Whether the window has room for another rumor.
     pub(super) fn is_open(&self, cx: &Context) -> bool {
         let has_id = self.sent.len() < MAX_SENT || !self.sent[0].is_in_flight();
-        has_id && self.in_flight < cx.estimate(self.peer).outgoing.size().min(MAX_WINDOW)
+        has_id && self.in_flight < cx.path_state(self.peer).outgoing.size().min(MAX_WINDOW)
     }
 
     /// The earliest time for changes to maps. A fetch takes a round trip, so a lazy link gains
@@ -244,14 +244,14 @@ impl Link {
         lag: Lag,
     ) -> usize {
         let now = cx.now;
-        let estimate = cx.estimate(self.peer);
+        let path_state = cx.path_state(self.peer);
         let is_lazy =
-            estimate.is_congested(now) || now < self.congested_until || self.lag(now).is_behind;
+            path_state.is_congested(now) || now < self.congested_until || self.lag(now).is_behind;
         if is_lazy {
-            self.next_announcement = now + estimate.round_trip() * 2;
+            self.next_announcement = now + path_state.rtt() * 2;
             self.queue.skip_around(&mut cx.rng);
         }
-        let ack_tenths = self.ack_tenths(estimate.outgoing.size());
+        let ack_tenths = self.ack_tenths(path_state.outgoing.size());
         let batch = self.queue.take(cx, due, is_lazy);
         if self.is_direct_to_zone() {
             // A bulk write is left to the mesh, which sends far fewer copies.
@@ -352,9 +352,9 @@ impl Link {
         self.lag = Lag { is_behind, is_behind_receiver, is_pulling };
         if is_behind {
             // A neighbor only repeats this when something wakes it, such as an answer.
-            self.lag_until = now + BACKLOG_AFTER + cx.estimate(self.peer).base();
+            self.lag_until = now + BACKLOG_AFTER + cx.path_state(self.peer).min_rtt();
         }
-        let cycle = || cx.estimate(self.peer).congestion_cycle();
+        let cycle = || cx.path_state(self.peer).congestion_cycle();
         self.congested_until = if rumor.is_congested { now + cycle() } else { now };
         self.resume_at = is_pulling.then(|| now + cycle());
         self.queue.is_import_paused = is_pulling;
@@ -369,24 +369,24 @@ impl Link {
         let Some(index) = self.sent.iter().position(|sent| sent.id == id) else { return };
         let Some(sent) = self.sent.remove(index) else { return };
         if sent.is_part_of_handover
-            && let Some(headway) = &mut cx.headway
+            && let Some(leave_progress) = &mut cx.leave_progress
         {
-            headway.step(now);
+            leave_progress.step(now);
         }
         let delays = cx.measure(self.peer, sent.at, delay);
-        let estimate = cx.estimate_mut(self.peer);
-        estimate.outgoing.adapt(sent.flight, delays);
-        estimate.outgoing.limit_to(MAX_WINDOW);
+        let path_state = cx.path_state_mut(self.peer);
+        path_state.outgoing.adapt(sent.flight, delays);
+        path_state.outgoing.limit_to(MAX_WINDOW);
         if sent.is_in_flight() {
             self.in_flight -= sent.size;
-            estimate.answered_in_time(now);
-            estimate.count_losses(0, 1);
+            path_state.answered_in_time(now);
+            path_state.count_losses(0, 1);
             // A timeout may only be a stall. A rumor is lost once a later one has arrived too (RFC
             // 9002, section 6.1).
             self.sent.retain(|other| {
                 let is_lost = !other.is_in_flight() && other.at < sent.at;
                 if is_lost {
-                    estimate.count_lost_rumor(now, other.flight);
+                    path_state.count_lost_rumor(now, other.flight);
                 }
                 !is_lost
             });
@@ -398,7 +398,7 @@ impl Link {
         let in_flight = self.sent.iter().filter(|sent| sent.is_in_flight());
         let first = in_flight.min_by_key(|sent| sent.at + sent.ack_delay);
         let timeout_at =
-            first.map(|sent| sent.at + cx.estimate(self.peer).timeout(sent.ack_delay, 0));
+            first.map(|sent| sent.at + cx.path_state(self.peer).timeout(sent.ack_delay, 0));
         [timeout_at, self.ack_at, self.resume_at].into_iter().flatten().min()
     }
 
@@ -411,7 +411,7 @@ impl Link {
         if self.resume_at.take_if(|at| *at <= now).is_some() {
             self.queue.is_import_paused = false;
         }
-        let before = cx.estimate(self.peer);
+        let before = cx.path_state(self.peer);
         for sent in &mut self.sent {
             let is_lost = sent.is_in_flight() && sent.at + before.timeout(sent.ack_delay, 0) <= now;
             if !is_lost {
@@ -423,9 +423,9 @@ impl Link {
             for item in std::mem::take(&mut sent.items) {
                 self.queue.add(cx, item);
             }
-            let estimate = cx.estimate_mut(self.peer);
-            estimate.timed_out(now, sent.at);
-            self.timeouts = estimate.timeouts();
+            let path_state = cx.path_state_mut(self.peer);
+            path_state.timed_out(now, sent.at);
+            self.timeouts = path_state.timeouts();
             if self.timeouts > MAX_TIMEOUTS {
                 self.queue = Queue::default();
             }
@@ -438,7 +438,7 @@ fn is_handed_over(cx: &Context, item: &Item) -> bool {
     match item {
         Item::Record(_) => false,
         Item::Map(owner, _) => *owner == cx.me(),
-        Item::Shared(key) => cx.headway.as_ref().is_none_or(|it| it.covers(&cx.table, key)),
+        Item::Shared(key) => cx.leave_progress.as_ref().is_none_or(|it| it.covers(&cx.table, key)),
     }
 }
 

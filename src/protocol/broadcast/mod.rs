@@ -74,7 +74,7 @@ pub(super) struct Broadcast {
     budget_period: Duration,
     ids: RumorIds,
     /// Whether this node is leaving or about to, and might stop before the next batch.
-    is_in_a_hurry: bool,
+    flushes_at_once: bool,
     leave: Option<Leave>,
     overloads: Limiter,
     warnings: Limiter,
@@ -96,7 +96,7 @@ impl Broadcast {
             budget_at: Instant::ZERO,
             budget_period: config.budget_period(),
             ids: RumorIds::after(rng.u16(..)),
-            is_in_a_hurry: false,
+            flushes_at_once: false,
             leave: None,
             overloads: Limiter::default(),
             warnings: Limiter::default(),
@@ -250,7 +250,7 @@ impl Broadcast {
     /// The linked peer that is quickest to reach, among those that are answering.
     pub(super) fn nearest_peer(&self, cx: &Context) -> Option<PeerAddr> {
         let answering = self.links.iter().filter(|link| !link.is_silent());
-        answering.map(|link| link.peer).min_by_key(|peer| cx.estimate(*peer).round_trip())
+        answering.map(|link| link.peer).min_by_key(|peer| cx.path_state(*peer).rtt())
     }
 
     /// Whether maps change so often that fingerprints rarely match.
@@ -348,7 +348,7 @@ impl Broadcast {
         if !link.queue.has_records() {
             return Instant::MAX;
         }
-        if self.is_in_a_hurry { Instant::ZERO } else { self.records.next() }
+        if self.flushes_at_once { Instant::ZERO } else { self.records.next() }
     }
 
     /// When a link's changes to maps and shared keys are due.
@@ -356,7 +356,7 @@ impl Broadcast {
         if !link.queue.has_maps() {
             return Instant::MAX;
         }
-        if self.is_in_a_hurry {
+        if self.flushes_at_once {
             return self.budget_at;
         }
         let early = if link.is_awaited() { self.next_early_batch() } else { Instant::MAX };
@@ -376,7 +376,7 @@ impl Broadcast {
         for link in &mut self.links {
             link.handle_deadline(cx);
         }
-        let is_batch_due = self.is_in_a_hurry || now >= self.maps.next();
+        let is_batch_due = self.flushes_at_once || now >= self.maps.next();
         self.send_batches(cx, lag);
         if is_batch_due {
             self.note_backlogs(cx);
@@ -395,15 +395,15 @@ impl Broadcast {
     fn send_batches(&mut self, cx: &mut Context, lag: &dyn Fn(&Context, PeerAddr) -> Lag) {
         let now = cx.now;
         // Sending moves the pacers on, so this is decided first.
-        let are_records_due = self.is_in_a_hurry || now >= self.records.next();
-        let is_batch_due = self.is_in_a_hurry || now >= self.maps.next();
+        let are_records_due = self.flushes_at_once || now >= self.records.next();
+        let is_batch_due = self.flushes_at_once || now >= self.maps.next();
         let may_send_early = now >= self.next_early_batch();
         let mut has_sent_early = false;
         loop {
             let has_budget = now >= self.budget_at;
             let due_on = |link: &Link| {
                 let is_wanted = is_batch_due || (may_send_early && link.is_awaited());
-                let is_allowed = has_budget && (self.is_in_a_hurry || now >= link.next_maps());
+                let is_allowed = has_budget && (self.flushes_at_once || now >= link.next_maps());
                 Due { records: are_records_due, maps: is_wanted && is_allowed }
             };
             let is_ready = |link: &Link| link.queue.has_any(due_on(link)) && link.is_open(cx);
@@ -477,13 +477,13 @@ impl Broadcast {
     }
 
     /// From now on, sends changes without waiting for the next batch.
-    pub(super) fn hurry(&mut self) {
-        self.is_in_a_hurry = true;
+    pub(super) fn flush_at_once(&mut self) {
+        self.flushes_at_once = true;
     }
 
     /// Starts announcing that this node is leaving.
     pub(super) fn leave(&mut self, now: Instant, members: &mut Members) {
-        self.hurry();
+        self.flush_at_once();
         let status = members.own_record().status;
         members.set_own_status(status.with(MemberState::Left));
         if self.leave.is_none() {

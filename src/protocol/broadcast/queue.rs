@@ -57,17 +57,17 @@ pub(super) struct Queue {
     rare: Vec<PeerAddr>,
     /// The owner whose map was sent last. Owners take turns in address order.
     last: Option<PeerAddr>,
-    /// The shared keys, by [`Line`].
-    lines: [SharedKeys; 3],
-    /// Whether [`Line::Large`] has to wait until the receiver has pulled its earlier keys.
+    /// The shared keys, by [`Priority`].
+    by_priority: [SharedKeys; 3],
+    /// Whether [`Priority::Large`] has to wait until the receiver has pulled its earlier keys.
     pub(super) is_import_paused: bool,
     /// Counts the rumors. The kinds of changes take turns going first, so that none can starve.
     turn: u8,
 }
 
-/// Shared keys wait in separate lines, so that an import holds up neither leases nor flags.
+/// Shared keys wait in separate queues, so that an import holds up neither leases nor flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Line {
+enum Priority {
     /// The keys with a TTL.
     Expiring,
     /// Other keys whose records are always sent whole.
@@ -75,14 +75,14 @@ enum Line {
     Large,
 }
 
-impl Line {
-    const ALL: [Line; 3] = [Line::Expiring, Line::Small, Line::Large];
+impl Priority {
+    const ALL: [Priority; 3] = [Priority::Expiring, Priority::Small, Priority::Large];
 
-    fn of(table: &Table, key: &str) -> Line {
+    fn of(table: &Table, key: &str) -> Priority {
         match table.get(key) {
-            _ if table.has_ttl(key) => Line::Expiring,
-            Some(record) if record.encoded().len() > SMALL_RECORD => Line::Large,
-            _ => Line::Small,
+            _ if table.has_ttl(key) => Priority::Expiring,
+            Some(record) if record.encoded().len() > SMALL_RECORD => Priority::Large,
+            _ => Priority::Small,
         }
     }
 }
@@ -166,20 +166,20 @@ impl Queue {
 
     /// The number of shared keys that may be sent now.
     fn shared_keys(&self) -> usize {
-        let moving = Line::ALL.into_iter().filter(|line| self.is_moving(*line));
-        moving.map(|line| self.lines[line as usize].keys.len()).sum()
+        let moving = Priority::ALL.into_iter().filter(|priority| self.is_moving(*priority));
+        moving.map(|priority| self.by_priority[priority as usize].keys.len()).sum()
     }
 
-    fn is_moving(&self, line: Line) -> bool {
-        line != Line::Large || !self.is_import_paused
+    fn is_moving(&self, priority: Priority) -> bool {
+        priority != Priority::Large || !self.is_import_paused
     }
 
     /// Continues an import at a random key. Links that cross the same bottleneck then carry
     /// different keys, like the peers in BitTorrent (Cohen 2003, section 2.4).
     pub(super) fn skip_around(&mut self, rng: &mut Rng) {
-        for line in [Line::Small, Line::Large] {
-            let is_moving = self.is_moving(line);
-            let SharedKeys { keys, last } = &mut self.lines[line as usize];
+        for priority in [Priority::Small, Priority::Large] {
+            let is_moving = self.is_moving(priority);
+            let SharedKeys { keys, last } = &mut self.by_priority[priority as usize];
             if is_moving && keys.len() > ANNOUNCED_PER_RUMOR {
                 *last = keys.random_key(rng).cloned();
             }
@@ -203,13 +203,14 @@ impl Queue {
 
     pub(super) fn items(&self) -> impl Iterator<Item = Item> + '_ {
         let maps = self.maps.iter().map(|(owner, from)| Item::Map(*owner, *from));
-        let shared = self.lines.iter().flat_map(|line| line.keys.keys()).cloned().map(Item::Shared);
+        let shared =
+            self.by_priority.iter().flat_map(|queue| queue.keys.keys()).cloned().map(Item::Shared);
         self.records.iter().copied().map(Item::Record).chain(maps).chain(shared)
     }
 
     pub(super) fn add(&mut self, cx: &Context, item: Item) {
         let is_full = self.records.len() >= MAX_RECORDS;
-        let shared_keys: usize = self.lines.iter().map(|line| line.keys.len()).sum();
+        let shared_keys: usize = self.by_priority.iter().map(|queue| queue.keys.len()).sum();
         match item {
             Item::Record(_) if is_full => {}
             Item::Record(peer) => {
@@ -225,7 +226,7 @@ impl Queue {
             Item::Shared(_) if shared_keys >= cx.config.limits.shared_keys() => {}
             Item::Shared(key) => {
                 self.skip_shared(&key);
-                self.lines[Line::of(&cx.table, &key) as usize].keys.insert(key, ());
+                self.by_priority[Priority::of(&cx.table, &key) as usize].keys.insert(key, ());
             }
         }
     }
@@ -262,8 +263,8 @@ impl Queue {
 
     /// Notes that the receiver has the latest record of a shared key.
     pub(super) fn skip_shared(&mut self, key: &str) {
-        for line in &mut self.lines {
-            line.keys.remove(key);
+        for queue in &mut self.by_priority {
+            queue.keys.remove(key);
         }
     }
 
@@ -314,13 +315,13 @@ impl Queue {
 
     fn put_shared(&mut self, cx: &Context, batch: &mut Batch) {
         let order = match self.turn / 2 {
-            1 => [Line::Small, Line::Large, Line::Expiring],
-            3 => [Line::Large, Line::Small, Line::Expiring],
-            _ => Line::ALL,
+            1 => [Priority::Small, Priority::Large, Priority::Expiring],
+            3 => [Priority::Large, Priority::Small, Priority::Expiring],
+            _ => Priority::ALL,
         };
-        for line in order {
-            if self.is_moving(line) {
-                self.lines[line as usize].put(cx, batch);
+        for priority in order {
+            if self.is_moving(priority) {
+                self.by_priority[priority as usize].put(cx, batch);
             }
         }
     }

@@ -7,7 +7,7 @@ use crate::protocol::core::Core;
 use crate::protocol::detector::Observers;
 use crate::protocol::output::Output;
 use crate::protocol::state::{Members, OwnMap};
-use crate::protocol::{listing, maps};
+use crate::protocol::{maps, view};
 
 impl Core {
     /// Whether [`Core::change_address`] is still possible: this node hasn't left, and has never
@@ -48,14 +48,14 @@ impl Core {
     fn move_to(&mut self, new: PeerAddr) {
         let cx = &mut self.cx;
         maps::expire(cx);
-        listing::report_own_entries_as_deleted(&cx.members, cx.now, &mut cx.out.events);
+        view::report_own_entries_as_deleted(&cx.members, cx.now, &mut cx.out.events);
         // With no peers, the table holds nothing but this node's map, name and zone.
         let own = cx.members.change_own(|own| std::mem::replace(own, OwnMap::new(0)));
         cx.members = Members::new(new, cx.members.own_zone().copied(), own);
         if let Some(name) = cx.config.name.as_deref() {
             cx.members.set_name(new, name.into());
         }
-        listing::report_entries(&cx.members, cx.now, new, &mut cx.out.events);
+        view::report_entries(&cx.members, cx.now, new, &mut cx.out.events);
         // These components keep rings that are centered on this node's address.
         self.observers = Observers::new(cx.now, &cx.config, &cx.members, &mut cx.rng);
         self.broadcast = Broadcast::new(&cx.config, &cx.members, &mut cx.rng);

@@ -178,15 +178,15 @@ impl Core {
     }
 
     /// The round trip of a ping, once it has been answered.
-    pub(crate) fn round_trip(&self, id: PingId) -> Option<Duration> {
-        self.pings.round_trip(id)
+    pub(crate) fn rtt(&self, id: PingId) -> Option<Duration> {
+        self.pings.rtt(id)
     }
 
     /// Stops waiting for the answer to a ping, and returns its round trip if it has arrived.
     pub(crate) fn end_ping(&mut self, id: PingId) -> Option<Duration> {
-        let round_trip = self.round_trip(id);
+        let rtt = self.rtt(id);
         self.pings.end(id);
-        round_trip
+        rtt
     }
 
     /// Sets one of this node's keys, optionally expiring at `deadline`. Returns the entry's
@@ -334,8 +334,8 @@ impl Core {
     /// until [`Core::is_leave_confirmed`].
     pub fn leave(&mut self, now: Instant, out: &mut Output) {
         self.cx.reserved_changes = None;
-        if let Some(headway) = &mut self.cx.headway {
-            headway.await_answer(now);
+        if let Some(leave_progress) = &mut self.cx.leave_progress {
+            leave_progress.await_answer(now);
         }
         self.step(now, out, |core| core.broadcast.leave(now, &mut core.cx.members));
     }
@@ -388,7 +388,7 @@ impl Core {
             since: now - member.map_or(self.joiner.started(), |member| member.since()),
             last_heartbeat: self.last_heartbeat(now, peer),
             phi: self.observers.phi(awake, peer),
-            path: self.cx.estimate(peer).stats(now).filter(|_| self.members().is_alive(peer)),
+            path: self.cx.path_state(peer).stats(now).filter(|_| self.members().is_alive(peer)),
             version: progress.max_version,
             keys: self.map(peer).map_or(0, |map| map.listed_len(now)),
             bytes_sent: member.map_or(0, |member| member.contact.bytes_sent),

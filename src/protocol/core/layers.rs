@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::protocol::core::Core;
-use crate::protocol::headway::Headway;
 use crate::protocol::layer::{Layer, Maps};
+use crate::protocol::leave_progress::LeaveProgress;
 use crate::protocol::output::Output;
 
 impl Core {
@@ -61,10 +61,11 @@ impl Core {
     pub(crate) fn begin_handover(&mut self, now: Instant, out: &mut Output) {
         self.step(now, out, |core| {
             let cx = &mut core.cx;
-            cx.headway.get_or_insert_with(|| Headway::new(now, &cx.table, cx.members.own().map()));
+            cx.leave_progress
+                .get_or_insert_with(|| LeaveProgress::new(now, &cx.table, cx.members.own().map()));
             core.receipts.begin_leaving(core.table().changes());
             if !core.is_ready_to_leave(now, Duration::ZERO) {
-                core.broadcast.hurry();
+                core.broadcast.flush_at_once();
             }
         });
     }
@@ -78,8 +79,11 @@ impl Core {
 
     /// Whether peers are still taking over this node's data, or haven't had time to answer yet.
     pub(crate) fn is_leave_progressing(&self, now: Instant) -> bool {
-        let round_trip = self.cx.round_trip.mean();
-        self.cx.headway.as_ref().is_some_and(|headway| headway.continues(now, round_trip))
+        let rtt = self.cx.rtt.smoothed();
+        self.cx
+            .leave_progress
+            .as_ref()
+            .is_some_and(|leave_progress| leave_progress.continues(now, rtt))
     }
 
     /// Returns an error if shared keys haven't reached any other member.

@@ -31,7 +31,8 @@ use crate::protocol::anti_entropy::{self, AntiEntropy};
 use crate::protocol::broadcast::{Broadcast, Lag};
 use crate::protocol::clock::AwakeClock;
 use crate::protocol::context::{Context, Notice};
-use crate::protocol::detector::{Isolation, Observers, RoundTripCheck, Suspicions};
+use crate::protocol::detector::{Isolation, Observers, RttCheck, Suspicions};
+use crate::protocol::failure_notices::FailureNotices;
 use crate::protocol::join::{Answer, Joiner};
 use crate::protocol::layer::Layers;
 use crate::protocol::membership::hearsay::{self, SentAs};
@@ -44,9 +45,8 @@ use crate::protocol::serve::Server;
 use crate::protocol::shared::{self, Receipts, Repair};
 use crate::protocol::state::{Members, OwnMap, Progress, Record, Status};
 use crate::protocol::transfer::Transfers;
-use crate::protocol::verdicts::Verdicts;
 use crate::protocol::wire::{Compare, Heartbeat, Message, Opened, Part, Retry, Rumor};
-use crate::protocol::{listing, maps, witness};
+use crate::protocol::{departure_gossip, maps, view};
 use crate::stats::Refusal;
 use crate::value::{NAME_KEY, SEED_KEY, Value};
 use crate::zone::Zone;
@@ -67,7 +67,7 @@ pub struct Core {
     observers: Observers,
     suspicions: Suspicions,
     isolation: Isolation,
-    round_trip_check: RoundTripCheck,
+    rtt_check: RttCheck,
     broadcast: Broadcast,
     anti_entropy: AntiEntropy,
     transfers: Transfers,
@@ -75,7 +75,7 @@ pub struct Core {
     repair: Repair,
     receipts: Receipts,
     pings: Pings,
-    verdicts: Verdicts,
+    failure_notices: FailureNotices,
     layers: Layers,
     /// `None` without a data directory.
     saver: Option<Box<Saver>>,
@@ -118,7 +118,7 @@ impl Core {
             observers: Observers::new(now, &cx.config, &cx.members, &mut cx.rng),
             suspicions: Suspicions::default(),
             isolation: Isolation::default(),
-            round_trip_check: RoundTripCheck::default(),
+            rtt_check: RttCheck::default(),
             broadcast: Broadcast::new(&cx.config, &cx.members, &mut cx.rng),
             anti_entropy: AntiEntropy::default(),
             transfers: Transfers::default(),
@@ -126,7 +126,7 @@ impl Core {
             repair: Repair::default(),
             receipts: Receipts::default(),
             pings: Pings::default(),
-            verdicts: Verdicts::default(),
+            failure_notices: FailureNotices::default(),
             layers: Layers::default(),
             saver: None,
             opened: Vec::new(),
@@ -197,7 +197,7 @@ impl Core {
         let substitute = self.substitute_neighbor();
         let cx = &mut self.cx;
         self.observers.beat(cx);
-        self.round_trip_check.handle_interval(cx, self.observers.take_probed());
+        self.rtt_check.handle_interval(cx, self.observers.take_probed());
         let silent = if self.isolation.is_isolated() {
             cx.members.alive().to_vec()
         } else {
@@ -205,12 +205,12 @@ impl Core {
         };
         self.joiner.handle_interval(cx, silent);
         self.joiner.warn_of_limits(cx, self.repair.is_over_limit());
-        listing::settle_names(cx);
+        view::settle_names(cx);
         NameConflicts::handle_interval(cx);
-        witness::handle_interval(cx);
-        self.verdicts.handle_interval(cx);
+        departure_gossip::handle_interval(cx);
+        self.failure_notices.handle_interval(cx);
         self.anti_entropy.handle_interval(cx, substitute);
-        cx.estimates.handle_interval(cx.now);
+        cx.path_states.handle_interval(cx.now);
         self.broadcast.handle_interval(cx);
         self.transfers.handle_interval(cx);
         self.repair.handle_interval(cx);
@@ -405,8 +405,8 @@ impl Core {
 
     fn route_message(&mut self, sender: &Sender, message: &Message<'_>) -> Result<(), Refusal> {
         let cx = &mut self.cx;
-        if let Some(headway) = &mut cx.headway {
-            headway.handle_message(cx.now, cx.members.me(), sender, message);
+        if let Some(leave_progress) = &mut cx.leave_progress {
+            leave_progress.handle_message(cx.now, cx.members.me(), sender, message);
         }
         match message {
             Message::Heartbeat(heartbeat) => self.route_heartbeat(sender, heartbeat),
@@ -414,13 +414,13 @@ impl Core {
             Message::Report(report) => self.observers.handle_report(cx, sender, report),
             Message::Ping(ping) => {
                 self.pings.handle(cx, sender, *ping);
-                self.verdicts.handle_ping(cx, sender, *ping);
-                self.round_trip_check.handle_ping(cx, sender.peer, *ping);
+                self.failure_notices.handle_ping(cx, sender, *ping);
+                self.rtt_check.handle_ping(cx, sender.peer, *ping);
                 self.broadcast.handle_ping(cx, sender, *ping);
             }
             // After a pause, their ages are wrong. They will be sent again.
             Message::Departures(_) if self.clock.is_resuming() => {}
-            Message::Departures(message) => witness::handle(cx, sender, message),
+            Message::Departures(message) => departure_gossip::handle(cx, sender, message),
             Message::Rumor(rumor) => self.route_rumor(sender, rumor),
             Message::Records(message) => {
                 let records: Vec<Record> = message.records(sender.generation).flatten().collect();
@@ -587,7 +587,9 @@ impl Core {
                     self.observers.state_changed(cx, peer);
                     self.broadcast.state_changed(cx, peer);
                 }
-                Notice::ReportedFailed { peer, generation } => self.verdicts.add(peer, generation),
+                Notice::ReportedFailed { peer, generation } => {
+                    self.failure_notices.add(peer, generation)
+                }
                 Notice::Restarted(peer) => self.observers.restarted(cx, peer),
                 Notice::Suspected(peer) => self.suspicions.begin(cx, peer),
                 Notice::Returned(peer) => {
@@ -677,7 +679,7 @@ impl Core {
         // A join may have changed this node's generation, or the holder of a name.
         self.route_notices();
         if !self.has_left() {
-            self.layers.update(&mut self.cx, self.verdicts.last_event());
+            self.layers.update(&mut self.cx, self.failure_notices.last_event());
         }
 
         // The rest of this function passes all changes on, and causes no notices of its own.

@@ -49,9 +49,9 @@ impl Core {
     }
 
     /// Asks for a change to the table to be saved as soon as possible, because a writer is waiting.
-    pub(crate) fn hurry_save(&mut self, change: u64) {
+    pub(crate) fn save_at_once(&mut self, change: u64) {
         if let Some(saver) = &mut self.saver {
-            saver.hurry(change);
+            saver.save_at_once(change);
         }
     }
 

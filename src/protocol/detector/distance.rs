@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
-use crate::protocol::path::Estimate;
+use crate::protocol::path::PathState;
 use crate::protocol::state::insert_sorted;
 
 /// A long round trip counts for this many intervals, because it may date from a spell of
@@ -16,8 +16,8 @@ pub(super) const VALID_INTERVALS: u32 = 120;
 /// If the peer's own path hasn't been measured, the median path to its zone stands in, or else the
 /// median path to other zones, or to anyone. A single distant member would dominate an average.
 pub(super) fn distance(cx: &Context, peer: PeerAddr) -> Option<Duration> {
-    let has_measured = !cx.round_trip.mean().is_zero();
-    measured(cx, &cx.estimate(peer))
+    let has_measured = !cx.rtt.smoothed().is_zero();
+    measured(cx, &cx.path_state(peer))
         .or_else(|| median(cx, &|other| cx.members.zone(other) == cx.members.zone(peer)))
         .or_else(|| median(cx, &|other| cx.members.is_near(other) == cx.members.is_near(peer)))
         .or_else(|| median(cx, &|_| true))
@@ -25,13 +25,13 @@ pub(super) fn distance(cx: &Context, peer: PeerAddr) -> Option<Duration> {
         .or(has_measured.then_some(Duration::ZERO))
 }
 
-fn measured(cx: &Context, path: &Estimate) -> Option<Duration> {
+fn measured(cx: &Context, path: &PathState) -> Option<Duration> {
     let is_recent = path.age(cx.now)? < cx.config.interval * VALID_INTERVALS;
     path.distance().filter(|_| is_recent || path.is_local())
 }
 
 fn median(cx: &Context, counts: &dyn Fn(PeerAddr) -> bool) -> Option<Duration> {
-    let paths = cx.estimates.iter().filter(|(peer, _)| counts(*peer));
+    let paths = cx.path_states.iter().filter(|(peer, _)| counts(*peer));
     let mut distances = Vec::new();
     for distance in paths.filter_map(|(_, path)| measured(cx, path)) {
         insert_sorted(&mut distances, distance, |it| *it);

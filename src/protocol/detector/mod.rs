@@ -10,7 +10,7 @@ mod distance;
 mod gauss;
 mod isolation;
 mod phi;
-mod round_trip_check;
+mod rtt_check;
 mod suspicion;
 mod tuning;
 mod timeouts;
@@ -18,7 +18,7 @@ mod observers;
 
 pub(super) use isolation::Isolation;
 pub(super) use observers::Observers;
-pub(super) use round_trip_check::RoundTripCheck;
+pub(super) use rtt_check::RttCheck;
 pub(super) use suspicion::Suspicions;
 #[cfg(feature = "sim")]
 pub use {phi::Detector, phi::Parameters, tuning::Tuning};

@@ -29,7 +29,7 @@ const MIN_ROUND: Duration = Duration::from_millis(25);
 /// a few round trips around the world.
 const EXTENSION: Duration = Duration::from_secs(1);
 /// What a path that hasn't been measured may take, even with two satellite hops.
-const LONGEST_ROUND_TRIP: Duration = Duration::from_secs(2);
+const LONGEST_RTT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 struct Suspicion {
@@ -72,11 +72,11 @@ pub(super) fn round_with(cx: &Context, peer: PeerAddr) -> Duration {
 /// The extension for a suspect that could be at any distance, and that the application doesn't rely
 /// on yet. A doubted one has been probed since it became known, and that time counts.
 fn extension_for_distance(cx: &Context, suspect: PeerAddr) -> Duration {
-    if cx.members.is_listed_alive(suspect) || cx.estimate(suspect).distance().is_some() {
+    if cx.members.is_listed_alive(suspect) || cx.path_state(suspect).distance().is_some() {
         return Duration::ZERO;
     }
     let doubted = cx.members.get(suspect).filter(|_| cx.members.is_doubted(suspect));
-    LONGEST_ROUND_TRIP.saturating_sub(doubted.map_or(Duration::ZERO, |it| cx.now - it.since()))
+    LONGEST_RTT.saturating_sub(doubted.map_or(Duration::ZERO, |it| cx.now - it.since()))
 }
 
 impl Suspicions {
@@ -163,7 +163,7 @@ impl Suspicions {
             // The suspect may have turned out to be farther away than the first rounds assumed.
             suspicion.due = extended.max(suspicion.began + round * ROUNDS);
             if let Some(heard) = suspicion.heard {
-                suspicion.due = suspicion.due.max(heard + LONGEST_ROUND_TRIP);
+                suspicion.due = suspicion.due.max(heard + LONGEST_RTT);
             }
             if suspicion.due <= awake {
                 failed.push(peer);
@@ -197,9 +197,9 @@ mod tests {
         let cx = &mut Context::with_peers(2);
         let now = cx.now;
         let peers = cx.members.alive().to_vec();
-        cx.round_trip.sample(now, Duration::from_millis(400));
-        cx.estimate_mut(peers[0]).sample(now, Duration::from_millis(10));
-        cx.estimate_mut(peers[1]).sample(now, Duration::from_millis(800));
+        cx.rtt.sample(now, Duration::from_millis(400));
+        cx.path_state_mut(peers[0]).sample(now, Duration::from_millis(10));
+        cx.path_state_mut(peers[1]).sample(now, Duration::from_millis(800));
         let rounds = [peers[0], peers[1]].map(|peer| {
             let mut suspicions = Suspicions::default();
             suspicions.begin(cx, peer);
@@ -226,15 +226,15 @@ mod tests {
     fn measure(cx: &mut Context, peer: PeerAddr, millis: u64) {
         cx.now = cx.now + Duration::from_millis(100);
         let now = cx.now;
-        cx.estimate_mut(peer).sample(now, Duration::from_millis(millis));
+        cx.path_state_mut(peer).sample(now, Duration::from_millis(millis));
     }
 
     #[test]
     fn suspicion_ignores_the_queue_on_another_path() {
-        let [none, short, long] = [50, 200, 1_500].map(|round_trip| {
+        let [none, short, long] = [50, 200, 1_500].map(|rtt| {
             let cx = &mut Context::with_peers(2);
             let [other, suspect] = [0, 1].map(|index| cx.members.alive()[index]);
-            for millis in [50, round_trip, round_trip, round_trip] {
+            for millis in [50, rtt, rtt, rtt] {
                 measure(cx, other, millis);
             }
             measure(cx, suspect, 50);

@@ -33,7 +33,7 @@ pub(super) struct Silence {
     pub(super) detector: Detector,
     pub(super) probes: Probes,
     /// Extra silence to tolerate, because earlier reports were refuted.
-    pub(super) patience: Duration,
+    pub(super) extra_timeout: Duration,
     /// The round trip to the member without any queue, if this node has any idea of it.
     pub(super) distance: Option<Duration>,
     pub(super) is_observer_joining: bool,
@@ -127,11 +127,11 @@ impl Timeouts {
         let distance = silence.distance.unwrap_or_default();
         let may_be_queued = silence.counter > 0 && distance > DISTANT && !is_way_open;
         let queue = if may_be_queued { self.interval } else { Duration::ZERO };
-        let deadline = self.fails_at(silence) + silence.patience + queue;
+        let deadline = self.fails_at(silence) + silence.extra_timeout + queue;
         let lead = if is_confirmed { shortest_suspicion(self.interval) } else { Duration::ZERO };
         let own_delay = silence.probes.own_delay().min(self.interval * QUEUE_INTERVALS);
-        let round_trip = if distance > DISTANT { distance.max(own_delay) } else { distance };
-        (deadline - lead).max(first + round_trip * 2)
+        let rtt = if distance > DISTANT { distance.max(own_delay) } else { distance };
+        (deadline - lead).max(first + rtt * 2)
     }
 
     /// When φ reaches the threshold, or the first heartbeat is overdue.

@@ -7,7 +7,7 @@ mod contacts;
 mod progress;
 mod remembered;
 mod seed;
-mod sponsors;
+mod borrowed_seeds;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -23,18 +23,18 @@ use crate::member::{MemberState, ParsePeerAddrError, PeerAddr};
 use crate::protocol::anti_entropy::agrees_on_members;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
-use crate::protocol::listing;
 use crate::protocol::readiness::{self, Facts, Heard, Readiness, Role, Waited};
 use crate::protocol::state::{Members, Peer};
+use crate::protocol::view;
 use crate::protocol::wire::{Header, Heartbeat, Retry};
 use crate::stats::Refusal;
 
+use borrowed_seeds::BorrowedSeeds;
 use contacts::{ANYONE, Contacts, FirstContact, as_seed, is_own_seed};
 use progress::Join;
 use remembered::Remembered;
 pub(super) use seed::Answer;
 use seed::Seed;
-use sponsors::Sponsors;
 
 /// A node warns if no seed has answered after this time.
 const SEED_TIMEOUT: Duration = Duration::from_secs(5);
@@ -99,7 +99,7 @@ pub(super) struct Joiner {
     /// When there was last a sign of a running cluster, although none of its members got through.
     sign_of_a_cluster: Option<Instant>,
     contacts: Contacts,
-    sponsors: Sponsors,
+    borrowed_seeds: BorrowedSeeds,
     /// The live peers that had stopped answering this node at the last interval.
     silent: Vec<PeerAddr>,
     intervals_since_routine: usize,
@@ -127,7 +127,7 @@ impl Joiner {
             strangers: Vec::new(),
             sign_of_a_cluster: None,
             contacts,
-            sponsors: Sponsors::default(),
+            borrowed_seeds: BorrowedSeeds::default(),
             silent: Vec::new(),
             intervals_since_routine: 0,
             intervals_between_routines: 1,
@@ -242,7 +242,7 @@ impl Joiner {
     /// The text for the next run to [recall](Joiner::recall).
     pub(super) fn remembered(&mut self, members: &Members) -> Option<String> {
         let remembered = self.remembered.as_mut()?;
-        remembered.refresh(members, self.sponsors.latest_seed());
+        remembered.refresh(members, self.borrowed_seeds.latest_seed());
         Some(remembered.to_text())
     }
 
@@ -321,7 +321,7 @@ impl Joiner {
     ) {
         // Two newcomers must not mistake each other for the cluster, unless there seems to be none.
         let peer_has_joined = !heartbeat.is_joining;
-        let are_all_newcomers = self.call_the_roll(cx, peer, peer_has_joined);
+        let are_all_newcomers = self.are_all_joining(cx, peer, peer_has_joined);
         if !agrees_on_members(&cx.members, heartbeat.fingerprint) {
             return;
         }
@@ -336,8 +336,8 @@ impl Joiner {
                 Heard::ReadyPeer
             } else if !are_all_newcomers {
                 Heard::Peers
-            } else if self.is_witness(cx, peer, heartbeat.table_sum) {
-                Heard::Witness
+            } else if self.has_same_table(cx, peer, heartbeat.table_sum) {
+                Heard::SameTable
             } else {
                 Heard::Newcomer
             };
@@ -366,7 +366,7 @@ impl Joiner {
     /// Silence proves nothing, because the one member that is ready may be far away, or lost in a
     /// crowd. So while this node might start a cluster, each newcomer's heartbeat prompts a probe
     /// of a peer that may be ready, whose answer is the next heartbeat.
-    fn call_the_roll(&mut self, cx: &mut Context, peer: PeerAddr, peer_has_joined: bool) -> bool {
+    fn are_all_joining(&mut self, cx: &mut Context, peer: PeerAddr, peer_has_joined: bool) -> bool {
         let might_start = self.initial.is_seed()
             || self.saved_table == SavedTable::Found
             || !self.requests.is_empty();
@@ -377,7 +377,7 @@ impl Joiner {
         self.newcomers.insert(peer);
         let alive = cx.members.alive();
         let (before, after) = alive.split_at(cx.rng.usize(..=alive.len()));
-        let is_recent = |since: Instant| cx.now - since < self.initial.long_patience();
+        let is_recent = |since: Instant| cx.now - since < self.initial.long_timeout();
         let is_awaited = |peer: &&PeerAddr| {
             !self.newcomers.contains(peer)
                 && cx.members.get(**peer).is_some_and(|member| is_recent(member.since()))
@@ -409,14 +409,14 @@ impl Joiner {
     /// The hash of a seed, with which a node that joins through this one can find the cluster
     /// again.
     pub(super) fn seed_to_lend(&self) -> u32 {
-        self.contacts.first_seed().or(self.sponsors.latest_seed()).unwrap_or(Retry::NO_SEED)
+        self.contacts.first_seed().or(self.borrowed_seeds.latest_seed()).unwrap_or(Retry::NO_SEED)
     }
 
     /// Keeps the seed in a peer's answer, if this node has none or was asked to join that peer.
     pub(super) fn borrow_seed(&mut self, me: PeerAddr, peer: PeerAddr, seed: u32) {
         let asked = self.requests.iter().flat_map(|request| &request.join.seeds);
         if self.initial.seeds.is_empty() || asked.flat_map(Seed::members).any(|it| it == peer) {
-            self.sponsors.answered(me, peer, seed);
+            self.borrowed_seeds.answered(me, peer, seed);
         }
     }
 
@@ -482,7 +482,7 @@ impl Joiner {
     pub(super) fn handle_deadline(&mut self, cx: &mut Context) {
         let fan_out = self.initial.attempt(cx, &mut self.contacts);
         // A seed usually answers, which makes contacting the others unnecessary.
-        let head_start = self.initial.patience() / 6;
+        let head_start = self.initial.timeout() / 6;
         let is_their_turn = self.initial.seeds.is_empty() || cx.now - self.started() >= head_start;
         if is_their_turn && let Some(remembered) = &mut self.remembered {
             remembered.contact(cx, &mut self.contacts, fan_out);
@@ -590,8 +590,8 @@ impl Joiner {
         if can_stand_in { Role::StandIn } else { Role::Follower }
     }
 
-    /// See [`Heard::Witness`].
-    fn is_witness(&self, cx: &Context, peer: PeerAddr, table_sum: u64) -> bool {
+    /// See [`Heard::SameTable`].
+    fn has_same_table(&self, cx: &Context, peer: PeerAddr, table_sum: u64) -> bool {
         let is_seed = || self.initial.live_seeds(&cx.members).any(|seed| seed == peer);
         table_sum == cx.table.sum() && (table_sum != 0 || is_seed())
     }
@@ -617,7 +617,7 @@ impl Joiner {
         self.lost_peer = failed.or(self.lost_peer).filter(|_| cx.members.alive().is_empty());
         self.newcomers.retain(|peer| cx.members.is_alive(*peer));
         if let Some(remembered) = &mut self.remembered {
-            remembered.refresh(&cx.members, self.sponsors.latest_seed());
+            remembered.refresh(&cx.members, self.borrowed_seeds.latest_seed());
         }
         self.look_for_members(cx);
         self.warn(cx);
@@ -684,10 +684,10 @@ impl Joiner {
                 self.contact_seed(cx, index);
             }
         }
-        self.sponsors.ask_if_needed(cx, &mut self.contacts);
+        self.borrowed_seeds.ask_if_needed(cx, &mut self.contacts);
         if is_searcher {
             self.look_for_peers_without_seeds(cx);
-            self.sponsors.look_for_cluster(cx, &mut self.contacts);
+            self.borrowed_seeds.look_for_cluster(cx, &mut self.contacts);
         }
         let needs_stand_ins = are_all_lost || peers == 0;
         if needs_stand_ins
@@ -824,9 +824,9 @@ fn is_in_touch(members: &Members, silent: &[PeerAddr], peer: PeerAddr) -> bool {
 fn become_ready(cx: &mut Context) {
     // Settle names while this node still counts as joining, so that each goes to its most senior
     // claimant without the usual delay.
-    listing::settle_names(cx);
+    view::settle_names(cx);
     cx.readiness = Readiness::Ready;
-    listing::settle_names(cx);
+    view::settle_names(cx);
     cx.out.events.push(Event::Ready);
     cx.out.has_progress = true;
     let text = match cx.members.alive().len() {

@@ -26,12 +26,12 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const FIRST_FAN_OUT: usize = 3;
 const MAX_FAN_OUT: usize = 48;
 /// The factor by which a node extends its wait when silence proves little.
-const LONG_PATIENCE: u32 = 10;
+const LONG_TIMEOUT_FACTOR: u32 = 10;
 
 #[derive(Debug)]
 pub(super) struct Join {
     pub(super) seeds: Vec<Seed>,
-    /// The heartbeat interval, which the backoff and the patience depend on.
+    /// The heartbeat interval, which the backoff and the timeout depend on.
     interval: Duration,
     phase: Phase,
     /// The sorted addresses and generations that were known when this node agreed on the members.
@@ -141,12 +141,12 @@ impl Join {
 
     /// How long a running cluster needs to answer, or to notice that its seed is gone and look for
     /// it.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn timeout(&self) -> Duration {
         (self.interval * 3).max(Duration::from_secs(1))
     }
 
-    pub(super) fn long_patience(&self) -> Duration {
-        self.patience() * LONG_PATIENCE
+    pub(super) fn long_timeout(&self) -> Duration {
+        self.timeout() * LONG_TIMEOUT_FACTOR
     }
 
     /// Whether a running cluster has had time to answer, or to find this node as its seed.
@@ -157,9 +157,9 @@ impl Join {
     pub(super) fn waited(&self, now: Instant, me: PeerAddr) -> Waited {
         // DNS may be slow, or may return a very long list of addresses.
         let has_tried_all = || !self.seeds.iter().any(|seed| seed.is_untried(me));
-        if now >= self.waiting_since + self.long_patience() {
+        if now >= self.waiting_since + self.long_timeout() {
             Waited::Long
-        } else if now >= self.waiting_since + self.patience() && has_tried_all() {
+        } else if now >= self.waiting_since + self.timeout() && has_tried_all() {
             Waited::Enough
         } else {
             Waited::Briefly
@@ -255,9 +255,9 @@ impl Join {
 
     fn schedule_attempt(&mut self, now: Instant) {
         self.next_attempt = now + self.backoff;
-        let patience_ends = self.waiting_since + self.patience();
-        if now < patience_ends {
-            self.next_attempt = self.next_attempt.min(patience_ends);
+        let deadline = self.waiting_since + self.timeout();
+        if now < deadline {
+            self.next_attempt = self.next_attempt.min(deadline);
         }
         self.backoff = (self.backoff * 2).min(self.interval);
     }

@@ -25,7 +25,7 @@ pub(super) struct Remembered {
     loan: Option<Loan>,
 }
 
-/// A seed that a node without seeds has [borrowed](super::sponsors).
+/// A seed that a node without seeds has [borrowed](super::borrowed_seeds).
 #[derive(Clone, Copy, Debug)]
 struct Loan {
     /// The hash of that node's address. A copy of its disk on another host must not use the seed.

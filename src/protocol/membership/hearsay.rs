@@ -11,8 +11,8 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
-use crate::protocol::listing;
 use crate::protocol::state::{Members, Record};
+use crate::protocol::view;
 
 /// A member that started within this many intervals can't have been gone for long. Believing it
 /// avoids a flood of probes when a whole cluster starts, or when everyone hears of one newcomer.
@@ -85,7 +85,7 @@ pub(crate) fn doubt_unreported(members: &mut Members) {
 fn believe(cx: &mut Context, peer: PeerAddr) {
     cx.members.set_doubted(peer, false);
     cx.members.change(peer, |member| member.was_confirmed = true);
-    listing::update(cx, peer, None);
+    view::update(cx, peer, None);
 }
 
 /// Whether a member started only recently. Its generation is the wall clock at its start, in

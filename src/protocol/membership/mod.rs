@@ -9,10 +9,10 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
-use crate::protocol::listing;
 use crate::protocol::maps::{change_member, is_short_of_memory};
 use crate::protocol::path::Sender;
 use crate::protocol::state::{Members, Record, Status};
+use crate::protocol::view;
 use crate::stats::Refusal;
 
 pub(super) use names::{NameConflicts, yield_name};
@@ -124,15 +124,10 @@ fn add(cx: &mut Context, record: &Record) -> Result<(), Refusal> {
     }
     cx.members.insert(cx.now, record);
     let peer = record.peer;
-    listing::begin_generation(
-        &mut cx.members,
-        peer,
-        record.progress.generation,
-        &mut cx.out.events,
-    );
+    view::begin_generation(&mut cx.members, peer, record.progress.generation, &mut cx.out.events);
     // If the map is empty, it is already clear that the peer has no name.
     let is_name_affected = false;
-    listing::review_changes(cx, peer, cx.out.events.len(), is_name_affected);
+    view::review_changes(cx, peer, cx.out.events.len(), is_name_affected);
     cx.notify(Notice::StateChanged(peer));
     check_arrival(cx, peer);
     if cx.members.alive().len() == 1 {
@@ -151,7 +146,7 @@ fn restart(cx: &mut Context, record: &Record) {
         // Its old name has already been reported as gone.
         cx.members.set_name(peer, peer.into());
     }
-    listing::begin_generation(&mut cx.members, peer, generation, &mut cx.out.events);
+    view::begin_generation(&mut cx.members, peer, generation, &mut cx.out.events);
     cx.members.set_doubted(peer, state == MemberState::Alive);
     let now = cx.now;
     change_member(cx, peer, Some(generation), |member, changed| {
@@ -168,7 +163,7 @@ fn restart(cx: &mut Context, record: &Record) {
 pub(super) fn check_arrival(cx: &mut Context, peer: PeerAddr) {
     let has_arrived = cx.members.change(peer, |member| member.finish_arrival()).unwrap_or(false);
     if has_arrived {
-        listing::update(cx, peer, None);
+        view::update(cx, peer, None);
     }
 }
 
@@ -225,7 +220,7 @@ pub(super) fn report(cx: &mut Context, peer: PeerAddr, state: MemberState, phi: 
 
 fn publish(cx: &mut Context, peer: PeerAddr, phi: Option<f64>) {
     cx.notify(Notice::StateChanged(peer));
-    listing::update(cx, peer, phi);
+    view::update(cx, peer, phi);
 }
 
 /// When the next grace period ends, and for which peer.

@@ -1,4 +1,4 @@
-//! Handles other members that share this node's name. `listing` decides which one holds it.
+//! Handles other members that share this node's name. `view` decides which one holds it.
 
 use log::Level;
 

@@ -15,7 +15,7 @@ const SECONDS_PER_PERIOD: u8 = 5;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DelayFilter {
-    base: WindowedMin,
+    min_rtt: WindowedMin,
     /// The latest samples, newest first. Their minimum is immune to a stray datagram.
     recent: [Duration; 3],
     last_arrival: Instant,
@@ -26,7 +26,7 @@ pub(super) struct DelayFilter {
 impl DelayFilter {
     pub(super) fn new(arrival: Instant, sample: Duration) -> Self {
         DelayFilter {
-            base: WindowedMin::new(sample),
+            min_rtt: WindowedMin::new(sample),
             recent: [sample; 3],
             last_arrival: arrival,
             foreign: Duration::ZERO,
@@ -35,24 +35,24 @@ impl DelayFilter {
 
     /// Adds a round trip, and returns how much of it was spent behind this node's own traffic.
     pub(super) fn sample(&mut self, arrival: Instant, sample: Duration) -> Duration {
-        self.base.sample(arrival, sample);
+        self.min_rtt.sample(arrival, sample);
         self.recent = [sample, self.recent[0], self.recent[1]];
         let silence = arrival - self.last_arrival;
         self.last_arrival = self.last_arrival.max(arrival);
         // What a silence has added to the delay stays foreign until the delay falls again.
-        let excess = sample - self.base();
+        let excess = sample - self.min_rtt();
         self.foreign = self.foreign.max(silence).min(excess);
         excess - self.foreign
     }
 
     /// The round trip without any queue.
-    pub(super) fn base(&self) -> Duration {
-        self.base.current.min(self.base.previous)
+    pub(super) fn min_rtt(&self) -> Duration {
+        self.min_rtt.current.min(self.min_rtt.previous)
     }
 
     /// The round trip without this node's own queue.
     pub(super) fn unloaded(&self) -> Duration {
-        self.base() + self.foreign
+        self.min_rtt() + self.foreign
     }
 
     /// The shortest of the last few round trips.
@@ -128,13 +128,13 @@ mod tests {
         let mut filter = DelayFilter::new(Instant::ZERO, ms(1));
         filter.sample(Instant::ZERO, ms(1));
         let mut now = Instant::ZERO + ms(60_000);
-        let bases = [4_000, 6_000].map(|time| {
+        let minimums = [4_000, 6_000].map(|time| {
             for _ in 0..time {
                 now = now + ms(1);
                 filter.sample(now, ms(80));
             }
-            filter.base()
+            filter.min_rtt()
         });
-        assert_eq!(bases, [ms(1), ms(80)]);
+        assert_eq!(minimums, [ms(1), ms(80)]);
     }
 }

@@ -17,10 +17,10 @@ const GROWTH: usize = 4;
 const DRAIN: f32 = 0.75;
 /// How much faster than the last flight the next one is paced, if there was no queue at all.
 const PROBING_GAIN: f32 = 0.5;
-/// The same, while the rate is far below [`SLOWEST_RATE`].
+/// The same, while the rate is far below [`ASSUMED_RATE`].
 const RECOVERY_GAIN: f32 = 2.0;
 /// The bytes per second that a link is assumed to carry, until it turns out to be slower.
-const SLOWEST_RATE: f32 = 24_000.0;
+const ASSUMED_RATE: f32 = 24_000.0;
 /// The shortest queue that counts as congestion (RFC 6817, section 2.5).
 const TARGET_QUEUE: Duration = Duration::from_millis(100);
 
@@ -36,7 +36,7 @@ pub(crate) struct Flight {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Delays {
     /// The round trip without any queue. For answers on a lossy path, it includes a timeout.
-    pub(super) base: Duration,
+    pub(super) min_rtt: Duration,
     /// The delay that sending less wouldn't shorten.
     pub(super) foreign: Duration,
     /// How long the end of the flight has waited behind this node's own traffic.
@@ -47,15 +47,15 @@ pub(crate) struct Delays {
 
 /// How much may be in flight.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Window {
+pub(crate) struct CongestionWindow {
     size: usize,
     /// The link's rate in bytes per second, or infinity until it is known.
     rate: f32,
 }
 
-impl Window {
+impl CongestionWindow {
     pub(super) const fn new(size: usize) -> Self {
-        Window { size, rate: f32::INFINITY }
+        CongestionWindow { size, rate: f32::INFINITY }
     }
 
     /// The size in bytes.
@@ -84,19 +84,20 @@ impl Window {
             // Without a queue, the link may be faster than this. But a burst is a fair first guess.
             let is_first_guess = self.rate.is_infinite() && flight.span.is_zero();
             // The emptier the queue, the more the next flight may try (RFC 6817, section 2.4.2).
-            let emptiness = 1.0 - 2.0 * delays.queued.div_duration_f32(target_queue(delays.base));
+            let emptiness =
+                1.0 - 2.0 * delays.queued.div_duration_f32(target_queue(delays.min_rtt));
             // Such a low rate is more likely due to somebody else's burst than to the link.
-            let gain = if rate < SLOWEST_RATE / 2.0 { RECOVERY_GAIN } else { PROBING_GAIN };
+            let gain = if rate < ASSUMED_RATE / 2.0 { RECOVERY_GAIN } else { PROBING_GAIN };
             let higher = rate * (1.0 + gain * emptiness.max(0.0));
             self.rate = if is_first_guess { rate } else { self.rate.max(higher) };
             // Foreign delay makes the path longer, but the link may have been at work meanwhile.
             let proven = flight.bytes as f32 / (train + delays.foreign).as_secs_f32();
-            let time = delays.base + delays.foreign + target_queue(delays.base);
+            let time = delays.min_rtt + delays.foreign + target_queue(delays.min_rtt);
             self.size = size_for(proven, time).clamp(self.size, most);
         } else if delays.is_congested {
             self.rate = rate * DRAIN;
             // A short path holds next to nothing, but may keep an acceptable queue.
-            let time = delays.base.max(TARGET_QUEUE / 2);
+            let time = delays.min_rtt.max(TARGET_QUEUE / 2);
             self.size = size_for(self.rate, time).clamp(MIN_WINDOW, most);
         }
     }
@@ -114,17 +115,17 @@ impl Window {
     /// The time over which a flight of this size should be spread, so that it doesn't fill a queue
     /// (RFC 9002, section 7.7). It is a little too short, or the rate could never turn out higher.
     /// If datagrams are being lost, the queue may be too short even for that.
-    pub(super) fn span_for(&self, bytes: usize, round_trip: Duration, is_lossy: bool) -> Duration {
+    pub(super) fn span_for(&self, bytes: usize, rtt: Duration, is_lossy: bool) -> Duration {
         let sending_time = self.sending_time(bytes);
-        let lead = if is_lossy { sending_time / 16 } else { target_queue(round_trip) / 2 };
-        sending_time.saturating_sub(lead).min(round_trip * 2)
+        let lead = if is_lossy { sending_time / 16 } else { target_queue(rtt) / 2 };
+        sending_time.saturating_sub(lead).min(rtt * 2)
     }
 }
 
 /// The longest acceptable wait in a queue. A long path needs more slack, or its window would take
 /// minutes to grow.
-pub(super) fn target_queue(base: Duration) -> Duration {
-    TARGET_QUEUE.max(base / 4)
+pub(super) fn target_queue(min_rtt: Duration) -> Duration {
+    TARGET_QUEUE.max(min_rtt / 4)
 }
 
 #[cfg(test)]
@@ -133,36 +134,36 @@ mod tests {
 
     /// Sends a full window at a time over a link with this rate. Returns the longest wait in its
     /// queue and the share of the time that it was busy, after a few flights to settle.
-    fn fill(bytes_per_second: f32, base_ms: u64) -> (Duration, f32) {
-        let base = Duration::from_millis(base_ms);
-        let mut window = Window::new(16 * SAFE_DATAGRAM);
+    fn fill(bytes_per_second: f32, min_rtt_ms: u64) -> (Duration, f32) {
+        let min_rtt = Duration::from_millis(min_rtt_ms);
+        let mut window = CongestionWindow::new(16 * SAFE_DATAGRAM);
         let mut longest = Duration::ZERO;
         let mut busy = Duration::ZERO;
         for round in 0..24 {
             let bytes = window.size();
-            let span = window.span_for(bytes, base, false);
+            let span = window.span_for(bytes, min_rtt, false);
             let sending_time = Duration::from_secs_f32(bytes as f32 / bytes_per_second);
             let queued = sending_time.saturating_sub(span);
-            let is_congested = queued > target_queue(base);
+            let is_congested = queued > target_queue(min_rtt);
             window.adapt(
                 Flight { bytes, span },
-                Delays { base, foreign: Duration::ZERO, queued, is_congested },
+                Delays { min_rtt, foreign: Duration::ZERO, queued, is_congested },
             );
             if round >= 4 {
                 longest = longest.max(queued);
                 busy += sending_time;
             }
         }
-        (longest, busy.div_duration_f32(busy + base * 20))
+        (longest, busy.div_duration_f32(busy + min_rtt * 20))
     }
 
     #[test]
     fn any_link_is_mostly_busy_and_its_queue_stays_short() {
         for bytes_per_second in [32e3, 125e3, 1.25e6, 12.5e6] {
-            for base_ms in [1, 50, 300, 1_500] {
-                let (queued, busy) = fill(bytes_per_second, base_ms);
-                let most = target_queue(Duration::from_millis(base_ms)).mul_f32(2.01);
-                assert!(queued <= most && busy > 0.6, "{base_ms} ms: {queued:?}, {busy}");
+            for min_rtt_ms in [1, 50, 300, 1_500] {
+                let (queued, busy) = fill(bytes_per_second, min_rtt_ms);
+                let most = target_queue(Duration::from_millis(min_rtt_ms)).mul_f32(2.01);
+                assert!(queued <= most && busy > 0.6, "{min_rtt_ms} ms: {queued:?}, {busy}");
             }
         }
     }

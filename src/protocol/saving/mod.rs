@@ -45,7 +45,7 @@ const STALL: Duration = Duration::from_secs(10);
 /// The wall clock has been stepped if it has moved this far relative to the node's clock.
 const CLOCK_STEP_MS: u64 = 2_000;
 /// How long after startup a wall clock may still be waiting for NTP.
-const CLOCK_PATIENCE: Duration = Duration::from_secs(3_600);
+const CLOCK_STEP_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The state of a node's data directory. Changes are identified by their number in the table.
 #[derive(Debug, Default)]
@@ -176,7 +176,7 @@ impl Saver {
         wall_ms: u64,
     ) -> Option<(u64, Duration)> {
         let restored = self.restored.as_mut()?;
-        let expects_step = restored.was_behind || now - Instant::ZERO < CLOCK_PATIENCE;
+        let expects_step = restored.was_behind || now - Instant::ZERO < CLOCK_STEP_TIMEOUT;
         if restored.is_corrected || !expects_step {
             return None;
         }
@@ -188,7 +188,7 @@ impl Saver {
     }
 
     /// Asks for a change to be saved as soon as possible.
-    pub(super) fn hurry(&mut self, change: u64) {
+    pub(super) fn save_at_once(&mut self, change: u64) {
         self.wanted = self.wanted.max(change);
     }
 
@@ -340,7 +340,7 @@ impl Saver {
     /// The time to put in the files. If it were too early, the next run would expire all TTLs.
     fn plausible_time(&self, now: Instant, wall_ms: u64) -> u64 {
         let Some(restored) = &self.restored else { return wall_ms };
-        let may_await_ntp = restored.was_behind && now - Instant::ZERO < CLOCK_PATIENCE;
+        let may_await_ntp = restored.was_behind && now - Instant::ZERO < CLOCK_STEP_TIMEOUT;
         if wall_ms >= YEAR_2020_MS && !may_await_ntp {
             return wall_ms;
         }

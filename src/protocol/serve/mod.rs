@@ -2,7 +2,7 @@
 
 mod answer;
 mod budget;
-mod kept;
+mod cache_limits;
 mod pages;
 mod reservations;
 mod snapshots;
@@ -25,7 +25,7 @@ use crate::protocol::wire::{
 
 use answer::{Answer, Rest, in_serving_order};
 use budget::Budget;
-use kept::{KEPT_FOR, MAX_KEPT};
+use cache_limits::{CACHE_TTL, MAX_CACHED};
 use pages::Pages;
 use reservations::{Claim, Reservations, Subject};
 use snapshots::{Receiver, Snapshots};
@@ -182,7 +182,7 @@ impl Server {
         self.waiting.retain(|other| !request.repeats(other));
         if has_value {
             self.accept(cx, request);
-        } else if is_coming && self.waiting.len() < MAX_KEPT {
+        } else if is_coming && self.waiting.len() < MAX_CACHED {
             send_no_value(cx, &request, value, End::No);
             self.waiting.push(request);
         } else {
@@ -214,10 +214,10 @@ impl Server {
     }
 
     pub(crate) fn handle_interval(&mut self, now: Instant, limits: &Limits) {
-        self.served.retain(|served| now - served.at < KEPT_FOR);
-        self.waiting.retain(|request| now - request.arrived < KEPT_FOR);
-        self.queued.retain(|request| now - request.arrived < KEPT_FOR);
-        self.answers.retain(|(request, _)| now - request.arrived < KEPT_FOR);
+        self.served.retain(|served| now - served.at < CACHE_TTL);
+        self.waiting.retain(|request| now - request.arrived < CACHE_TTL);
+        self.queued.retain(|request| now - request.arrived < CACHE_TTL);
+        self.answers.retain(|(request, _)| now - request.arrived < CACHE_TTL);
         self.pages.drop_unused(now);
         self.trim_snapshots(now, limits);
     }
@@ -411,7 +411,7 @@ impl Server {
         let id = new.entry.value_id();
         self.served.retain(|old| old.name != new.name || old.entry.value_id() != id);
         self.served.push_front(new);
-        self.served.truncate(MAX_KEPT);
+        self.served.truncate(MAX_CACHED);
         let mut total = 0;
         self.served.retain(|served| {
             total += served.entry.content.size();

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::instant::Instant;
 use crate::protocol::context::Context;
-use crate::protocol::serve::kept::{KEPT_FOR, MAX_KEPT};
+use crate::protocol::serve::cache_limits::{CACHE_TTL, MAX_CACHED};
 use crate::protocol::state::{Content, Entry, KeyRange, Table};
 use crate::protocol::wire::{
     AnswerLimit, PAGE_BYTES, Page, Query, Ranges, fold_sums, put_shared, put_shared_id,
@@ -20,7 +20,7 @@ const ANSWERS_PER_PAGE: usize = 4;
 const KEPT_BYTES: usize = 64 << 20;
 
 #[derive(Debug)]
-struct Kept {
+struct CachedPage {
     receiver: SocketAddr,
     used: Instant,
     page: Entry,
@@ -28,7 +28,7 @@ struct Kept {
 
 /// The pages that were served recently, newest first.
 #[derive(Debug, Default)]
-pub(super) struct Pages(Vec<Kept>);
+pub(super) struct Pages(Vec<CachedPage>);
 
 impl Pages {
     /// Returns the page for a query in the form of a large value, with the ranges to send. There
@@ -57,15 +57,15 @@ impl Pages {
         let changes = cx.table.changes();
         let page = Page { is_last, is_joining: cx.may_lack_state(), changes, items: &items };
         let page = Entry::new(0, Content::Value(Value::from_msgpack(page.encode())), None);
-        self.keep(Kept { receiver, used: cx.now, page: page.clone() });
+        self.keep(CachedPage { receiver, used: cx.now, page: page.clone() });
         Some((page, Vec::new()))
     }
 
     pub(super) fn drop_unused(&mut self, now: Instant) {
-        self.0.retain(|kept| now - kept.used < KEPT_FOR);
+        self.0.retain(|kept| now - kept.used < CACHE_TTL);
     }
 
-    fn keep(&mut self, new: Kept) {
+    fn keep(&mut self, new: CachedPage) {
         let receiver = new.receiver;
         self.0.insert(0, new);
         let mut for_receiver = 0;
@@ -80,7 +80,7 @@ impl Pages {
             bytes += kept.page.content.size();
             bytes <= KEPT_BYTES
         });
-        self.0.truncate(MAX_KEPT);
+        self.0.truncate(MAX_CACHED);
     }
 }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
-use crate::protocol::path::{LOCAL_ROUND_TRIP, is_much_longer};
-use crate::protocol::serve::kept::{KEPT_FOR, MAX_KEPT};
+use crate::protocol::path::{LOCAL_RTT, is_much_longer};
+use crate::protocol::serve::cache_limits::{CACHE_TTL, MAX_CACHED};
 use crate::protocol::wire::AnswerLimit;
 
 /// A path is slow if it needs this long per datagram, which makes about 5 Mbit/s.
@@ -72,7 +72,7 @@ impl Reservations {
             return if held.is_exclusive && holder != claim.peer { Err(holder) } else { Ok(()) };
         }
         if claim.is_slow() && (may_be_own_link || site != 0) {
-            self.0.truncate(MAX_KEPT - 1);
+            self.0.truncate(MAX_CACHED - 1);
             self.0.push(Reservation { claim, since: cx.now, until: cx.now, is_exclusive: false });
         }
         Ok(())
@@ -96,10 +96,10 @@ impl Reservations {
     pub(super) fn extend(&mut self, cx: &Context, claim: Claim) {
         let own = self.0.iter_mut().find(|held| held.claim.is_same(claim));
         let Some(held) = own.filter(|_| claim.is_slow()) else { return };
-        let cycle = cx.estimate(claim.peer).congestion_cycle();
+        let cycle = cx.path_state(claim.peer).congestion_cycle();
         held.until = match claim.subject {
             // The next newcomer would have to fetch the table from its beginning.
-            Subject::SharedKeys { is_urgent: true } => cx.now + cycle.max(KEPT_FOR),
+            Subject::SharedKeys { is_urgent: true } => cx.now + cycle.max(CACHE_TTL),
             _ => cx.now + cycle,
         };
         held.is_exclusive = cx.now - held.since > EXCLUSIVE_AFTER;
@@ -110,10 +110,10 @@ impl Reservations {
 /// a traffic shaper, or that they are. That guess is only worth making for entries, which a member
 /// passes on as they arrive.
 fn may_have_slow_link(cx: &Context, subject: Subject) -> bool {
-    let local = cx.local_peers().map(|peer| cx.estimate(peer));
+    let local = cx.local_peers().map(|peer| cx.path_state(peer));
     let recent = local.filter(|path| path.age(cx.now) < Some(path.congestion_cycle()));
-    let quickest = recent.map(|path| path.round_trip()).min();
-    let seems_shaped = quickest.is_some_and(|it| is_much_longer(it, LOCAL_ROUND_TRIP));
+    let quickest = recent.map(|path| path.rtt()).min();
+    let seems_shaped = quickest.is_some_and(|it| is_much_longer(it, LOCAL_RTT));
     let is_for_entries = matches!(subject, Subject::Map { is_value: false, .. });
     cx.local_peers().next().is_none() || (seems_shaped && is_for_entries)
 }
@@ -126,7 +126,8 @@ mod tests {
     fn is_turned_away(server_round_trip_ms: u64, gap_micros: u32, site: u16) -> bool {
         let cx = &mut Context::with_peers(3);
         let [first, second, nearest] = [0, 1, 2].map(|index| cx.members.alive()[index]);
-        cx.estimate_mut(nearest).sample(Instant::ZERO, Duration::from_millis(server_round_trip_ms));
+        cx.path_state_mut(nearest)
+            .sample(Instant::ZERO, Duration::from_millis(server_round_trip_ms));
         let claim = |peer, gap_micros, site| Claim {
             peer,
             subject: Subject::SharedKeys { is_urgent: false },

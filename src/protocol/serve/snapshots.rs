@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 
 use crate::instant::Instant;
 use crate::member::PeerAddr;
-use crate::protocol::serve::kept::{KEPT_FOR, MAX_KEPT};
+use crate::protocol::serve::cache_limits::{CACHE_TTL, MAX_CACHED};
 use crate::protocol::state::{Map, Members, Progress, ServedMap};
 use crate::protocol::wire::Digest;
 
@@ -81,10 +81,10 @@ impl Snapshots {
     /// Drops snapshots that are no longer in use or don't fit in `max_bytes`.
     pub(super) fn trim(&mut self, now: Instant, max_bytes: usize) {
         let mut total = 0_usize;
-        self.0.truncate(MAX_KEPT);
+        self.0.truncate(MAX_CACHED);
         self.0.retain(|snapshot| {
             total = total.saturating_add(snapshot.map.bytes());
-            total <= max_bytes && now - snapshot.used < KEPT_FOR
+            total <= max_bytes && now - snapshot.used < CACHE_TTL
         });
     }
 }

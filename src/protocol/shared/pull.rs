@@ -176,8 +176,8 @@ impl Pull {
 
     /// Whether the pull would be much better off with another server than it has, or is moving to.
     pub(super) fn prefers(&self, cx: &Context, other: PeerAddr) -> bool {
-        let current = cx.estimate(self.next_server.unwrap_or(self.server).peer());
-        let path = cx.estimate(other);
+        let current = cx.path_state(self.next_server.unwrap_or(self.server).peer());
+        let path = cx.path_state(other);
         // Only trying it can tell how fast an unmeasured path is.
         let is_untried = path.current().is_none() && !path.is_silent();
         let is_faster = is_untried || path.throughput() > current.throughput() * 2.0;
@@ -187,12 +187,12 @@ impl Pull {
     /// Whether asking another member for the same records would gain little.
     pub(super) fn is_as_quick_as(&self, cx: &Context, other: PeerAddr) -> bool {
         let is_farther =
-            cx.estimate(self.server.peer()).is_remote() && cx.estimate(other).is_local();
+            cx.path_state(self.server.peer()).is_remote() && cx.path_state(other).is_local();
         !self.is_queued() && !is_farther
     }
 
     fn is_stuck(&self, cx: &Context) -> bool {
-        self.is_queued() || cx.estimate(self.server.peer()).is_silent()
+        self.is_queued() || cx.path_state(self.server.peer()).is_silent()
     }
 
     /// Continues with another server after the page that is under way.
@@ -346,7 +346,7 @@ impl Pull {
         let query = self.next_query(&cx.table, cx.room());
         let most = cx.config.limits.transfer_datagrams / MAX_PULLS;
         // There are only a few pulls, so they get their share without waiting for room.
-        let share = MIN_WINDOW.max(cx.estimate(self.server.peer()).incoming.size() / MAX_PULLS);
+        let share = MIN_WINDOW.max(cx.path_state(self.server.peer()).incoming.size() / MAX_PULLS);
         let room = Requests::room(cx, self.server.peer()).max(share / SAFE_DATAGRAM);
         let (id, limit) = self.requests.begin(cx, self.server.peer(), room.min(most));
         let is_exempt = is_urgent || !self.server.is_validated;
@@ -442,7 +442,7 @@ impl Pull {
             };
             // A longer range has more differing buckets and more keys in each, so the waste grows
             // with its square. Half a window of waste takes as long as the query that avoids it.
-            let window = cx.estimate(self.server.peer()).incoming.size();
+            let window = cx.path_state(self.server.peer()).incoming.size();
             listing.continue_after(cx, last, (window as f64 / 2.0 / wasted as f64).sqrt());
             // Keys are spread evenly, so if most are missing in some buckets, they are in all. That
             // ends when the records are arriving some other way.
@@ -522,7 +522,7 @@ mod tests {
             pull.handle_deadline(cx);
             pull.advance(cx, true);
         };
-        while !cx.estimate(first.peer()).is_silent() {
+        while !cx.path_state(first.peer()).is_silent() {
             time_out(&mut pull, cx);
         }
         pull.move_to(second);

@@ -112,7 +112,7 @@ impl Receipts {
         // peer gets a chance regardless.
         if self.asked == Some(peer) && self.attempts > 1 {
             self.next_attempt =
-                self.next_attempt.max(cx.now + cx.estimate(peer).timeout(Duration::ZERO, 0) * 4);
+                self.next_attempt.max(cx.now + cx.path_state(peer).timeout(Duration::ZERO, 0) * 4);
         }
     }
 
@@ -151,7 +151,7 @@ impl Receipts {
         cx.send(&cx.path_to(peer), &Message::Handover(handover));
         self.asked = Some(peer);
         self.attempts = self.attempts.saturating_add(1);
-        self.next_attempt = cx.now + cx.estimate(peer).timeout(Duration::ZERO, self.attempts);
+        self.next_attempt = cx.now + cx.path_state(peer).timeout(Duration::ZERO, self.attempts);
     }
 
     /// Starts handing over the table, which has had this many changes.
@@ -169,7 +169,7 @@ impl Receipts {
         // Peers that fail in the middle of a handover may be back in a moment.
         let is_interrupted = cx.members.alive().is_empty()
             && !cx.members.in_state(MemberState::Failed).is_empty()
-            && cx.headway.as_ref().is_some_and(|it| it.continues(cx.now, Duration::ZERO));
+            && cx.leave_progress.as_ref().is_some_and(|it| it.continues(cx.now, Duration::ZERO));
         if is_interrupted || self.has_candidates(&cx.members) {
             return false;
         }
@@ -249,7 +249,7 @@ pub(crate) fn not_replicated(members: &Members, key: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::headway::Headway;
+    use crate::protocol::leave_progress::LeaveProgress;
     use crate::protocol::membership;
 
     #[test]
@@ -258,9 +258,9 @@ mod tests {
         let began = cx.now;
         let mut receipts = Receipts::default();
         receipts.begin_leaving(1);
-        let mut headway = Headway::new(began, &cx.table, cx.members.own().map());
-        headway.step(began + Duration::from_secs(10));
-        cx.headway = Some(headway);
+        let mut leave_progress = LeaveProgress::new(began, &cx.table, cx.members.own().map());
+        leave_progress.step(began + Duration::from_secs(10));
+        cx.leave_progress = Some(leave_progress);
         membership::report(cx, cx.members.alive()[0], MemberState::Failed, None);
         let gives_up = [15, 21].map(Duration::from_secs).map(|waited| {
             cx.now = began + waited;

@@ -38,7 +38,7 @@ const SILENT_INTERVALS: u32 = 3;
 /// intervals.
 const SOURCE_INTERVALS: u32 = 30;
 /// After this many unanswered requests, a pull makes way for others.
-const IMPATIENT_AFTER: u32 = 4;
+const MAX_FAILURES: u32 = 4;
 
 /// A peer to compare tables with.
 #[derive(Clone, Copy, Debug)]
@@ -431,7 +431,7 @@ impl Repair {
         let is_needed =
             |(path, key): (&Path, &Key)| is_other(path) && (is_full || running.pull.wants(key));
         let mut in_line = self.waiting.iter().chain(self.differences.iter().map(|it| &it.latest));
-        running.pull.failures() >= IMPATIENT_AFTER
+        running.pull.failures() >= MAX_FAILURES
             && (in_line.any(is_held_up) || self.announced.next_keys().any(is_needed))
     }
 

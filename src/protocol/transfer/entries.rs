@@ -63,7 +63,7 @@ impl Scope {
 #[derive(Debug)]
 struct Wanted {
     owner: PeerAddr,
-    /// The version that was announced. A helper may not have reached it.
+    /// The version that was announced. A join source may not have reached it.
     announced: u64,
     /// The owner's version according to the latest delta, or the announced version until one
     /// arrives.

@@ -6,7 +6,7 @@
 
 mod assembly;
 mod entries;
-mod helpers;
+mod join_sources;
 mod missing;
 mod requests;
 mod running;
@@ -31,7 +31,7 @@ use crate::value::Key;
 
 pub(super) use assembly::Assembly;
 use entries::{EntriesTransfer, Scope};
-use helpers::Helpers;
+use join_sources::JoinSources;
 use missing::{MissingEntries, MissingValues};
 pub(super) use requests::Requests;
 use running::{Share, Step, Target, Transfer};
@@ -63,7 +63,7 @@ pub(super) struct Transfers {
     /// When a pause or a silent server last held up the transfers, which is not overload.
     interrupted: Instant,
     /// `Some` while this node is joining.
-    helpers: Option<Helpers>,
+    join_sources: Option<JoinSources>,
 }
 
 impl Transfers {
@@ -156,7 +156,7 @@ impl Transfers {
     /// the delay of a remote owner's data.
     pub(super) fn is_behind_for(&self, cx: &Context, peer: PeerAddr) -> bool {
         self.is_behind(cx.now)
-            && (cx.now < self.behind_locally_until || cx.estimate(peer).is_remote())
+            && (cx.now < self.behind_locally_until || cx.path_state(peer).is_remote())
     }
 
     /// Whether the late data includes some from this owner's map.
@@ -285,16 +285,16 @@ impl Transfers {
     fn note_lateness(&mut self, cx: &Context, index: usize) {
         let transfer = &self.running[index];
         // A nearby server may only stand in for a distant owner.
-        let to_owner = transfer.owner().map_or(Duration::ZERO, |it| cx.estimate(it).unloaded());
-        let round_trip = cx.estimate(transfer.server.peer()).unloaded().max(to_owner);
+        let to_owner = transfer.owner().map_or(Duration::ZERO, |it| cx.path_state(it).unloaded());
+        let rtt = cx.path_state(transfer.server.peer()).unloaded().max(to_owner);
         let waited = cx.now - transfer.since.max(self.interrupted);
-        if waited > BEHIND_AFTER + round_trip * 4 && !self.is_part_of_join(&cx.members, transfer) {
+        if waited > BEHIND_AFTER + rtt * 4 && !self.is_part_of_join(&cx.members, transfer) {
             // This lasts until the next answer, or the neighbors would send useless changes again.
             let next_request =
                 transfer.requests.deadline().filter(|_| transfer.requests.is_queued());
-            let until = next_request.unwrap_or(cx.now) + round_trip + BEHIND_AFTER / 2;
+            let until = next_request.unwrap_or(cx.now) + rtt + BEHIND_AFTER / 2;
             self.behind_until = self.behind_until.max(until);
-            if transfer.owner().is_some_and(|owner| !cx.estimate(owner).is_remote()) {
+            if transfer.owner().is_some_and(|owner| !cx.path_state(owner).is_remote()) {
                 self.behind_locally_until = self.behind_locally_until.max(until);
             }
         }
@@ -303,7 +303,7 @@ impl Transfers {
     /// Whether this node or the owner is joining. A large state takes a while to fetch, but that is
     /// not overload, because it needs only one copy of each map.
     fn is_part_of_join(&self, members: &Members, transfer: &Transfer) -> bool {
-        self.helpers.is_some() || transfer.is_for_arrival(members)
+        self.join_sources.is_some() || transfer.is_for_arrival(members)
     }
 
     fn is_fetching(&self, owner: PeerAddr, scope: Scope) -> bool {
@@ -318,9 +318,9 @@ impl Transfers {
     /// `is_joining` while this node is fetching a cluster's state.
     pub(super) fn flush(&mut self, cx: &mut Context, is_joining: bool) {
         if !is_joining {
-            self.helpers = None;
-        } else if self.helpers.is_none() {
-            self.helpers = Some(Helpers::default());
+            self.join_sources = None;
+        } else if self.join_sources.is_none() {
+            self.join_sources = Some(JoinSources::default());
         }
         // Backward, because a transfer that continues moves to the end of the list.
         for index in (0..self.running.len()).rev() {
@@ -396,7 +396,7 @@ impl Transfers {
         let mut followers: Vec<Transfer> = self.running.extract_if(.., follows).collect();
         let missing = transfer.name().and_then(|name| self.values.get_mut(&name.owner));
         let source = missing.map(|missing| &mut missing.source);
-        let next = || servers::next(cx, &mut transfer, source, self.helpers.as_mut());
+        let next = || servers::next(cx, &mut transfer, source, self.join_sources.as_mut());
         if let Some(server) = server.or_else(next) {
             transfer.server = server;
             for follower in &mut followers {
@@ -519,12 +519,13 @@ impl Transfers {
     /// Begins a transfer of data that `source` has announced.
     fn begin(&mut self, cx: &mut Context, target: Target, source: Path, since: Instant) {
         // Only the source can tell whether it has anything more, and usually it doesn't.
-        let helpers = self.helpers.as_mut().filter(|_| !target.is_question());
-        let helper = helpers.and_then(|helpers| helpers.next(cx, source.peer()));
+        let join_sources = self.join_sources.as_mut().filter(|_| !target.is_question());
+        let join_source =
+            join_sources.and_then(|join_sources| join_sources.next(cx, source.peer()));
         // A token may have arrived since the announcement.
         let source = if source.echo.is_some() { source } else { cx.path_to(source.peer()) };
-        let server = helper.map_or(source, |helper| cx.path_to(helper));
-        let announcer = self.helpers.is_some().then_some(source);
+        let server = join_source.map_or(source, |join_source| cx.path_to(join_source));
+        let announcer = self.join_sources.is_some().then_some(source);
         self.running.push(Transfer { announcer, ..Transfer::new(target, server, since) });
         self.request_if_room(cx, self.running.len() - 1);
     }
@@ -595,13 +596,13 @@ impl Transfers {
         let is_running =
             |key: &Key| running.clone().filter_map(Transfer::name).any(|name| name.key == *key);
         let source = servers::nearest(cx, missing.source, owner);
-        let estimate = cx.estimate(source.peer());
+        let path_state = cx.path_state(source.peer());
         // The server's copy of a transient value expires a little earlier than this node's, and the
         // values that are under way share the path.
-        let margin = estimate.timeout(Duration::ZERO, 0) * 4;
+        let margin = path_state.timeout(Duration::ZERO, 0) * 4;
         let sharing = self.running.iter().filter(|it| it.is_value()).count() + 1;
         let arrival = |awaited: &Awaited| {
-            cx.now + margin + estimate.time_for(awaited.entry.value_id().size * sharing)
+            cx.now + margin + path_state.time_for(awaited.entry.value_id().size * sharing)
         };
         let may_begin = |key: &Key, awaited: &Awaited| {
             let kind = ValueKind::of(key, awaited);
@@ -660,9 +661,9 @@ mod tests {
         let mut transfers = Transfers::default();
         let owner = cx.members.alive()[0];
         let now = cx.now;
-        let estimate = cx.estimate_mut(owner);
-        let delays = estimate.sample(now, Duration::from_millis(1));
-        estimate.incoming.adapt(Flight { bytes: 1 << 20, span: Duration::ZERO }, delays);
+        let path_state = cx.path_state_mut(owner);
+        let delays = path_state.sample(now, Duration::from_millis(1));
+        path_state.incoming.adapt(Flight { bytes: 1 << 20, span: Duration::ZERO }, delays);
         while transfers.free(&cx.config.limits, Share::Values) > 0 {
             let name = ValueKey { owner, generation: 1, key: "large".into() };
             let value = ValueTransfer::new(

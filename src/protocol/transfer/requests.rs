@@ -1,7 +1,7 @@
 //! The requests of one transfer: how many datagrams each asks for, how large they may be, and when
 //! to try again.
 //!
-//! The numbers come from the [estimate](Estimate) of the path to the server, and every answer
+//! The numbers come from the [estimate](PathState) of the path to the server, and every answer
 //! improves that estimate.
 
 use std::collections::VecDeque;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
-use crate::protocol::path::{Delays, Delivery, Estimate};
+use crate::protocol::path::{Delays, Delivery, PathState};
 use crate::protocol::wire::{
     AnswerLimit, End, Fragment, MAX_GAP_MICROS, MAX_SITE, SAFE_DATAGRAM, generation_hash, seed_hash,
 };
@@ -129,7 +129,7 @@ pub(crate) struct Requests {
 impl Requests {
     /// How many datagrams the path to a server has room for.
     pub(crate) fn room(cx: &Context, server: PeerAddr) -> usize {
-        cx.estimate(server).room() / SAFE_DATAGRAM
+        cx.path_state(server).room() / SAFE_DATAGRAM
     }
 
     /// Begins a request for up to this many datagrams. Returns its ID and its limit. Call
@@ -146,18 +146,19 @@ impl Requests {
         self.accepted.push_front(Request { id, server, sent: Some(now) });
         self.answer = Answer::default();
 
-        let estimate = cx.estimate_mut(server);
+        let path_state = cx.path_state_mut(server);
         let reserved = datagrams * SAFE_DATAGRAM;
-        let alongside = estimate.requested / SAFE_DATAGRAM;
+        let alongside = path_state.requested / SAFE_DATAGRAM;
         // Many small answers fill a link just like one large one, so they all count.
-        let gap = estimate.span_for(estimate.requested + reserved) / (alongside + datagrams) as u32;
+        let gap =
+            path_state.span_for(path_state.requested + reserved) / (alongside + datagrams) as u32;
         let gap_micros = gap.as_micros().min(MAX_GAP_MICROS.into()) as u32;
         let gap = Duration::from_micros(gap_micros.into());
-        let delivered = estimate.delivered;
-        estimate.requested += reserved;
+        let delivered = path_state.delivered;
+        path_state.requested += reserved;
         self.pending =
             Some(Pending { server, sent: now, datagrams, gap, reserved, delivered, alongside });
-        self.deadline = now + estimate.timeout(Duration::ZERO, self.attempts);
+        self.deadline = now + path_state.timeout(Duration::ZERO, self.attempts);
 
         let largest = if self.mtu == Mtu::Large { usize::MAX } else { SAFE_DATAGRAM };
         let size = cx.config.max_datagram.min(largest) as u16;
@@ -178,9 +179,9 @@ impl Requests {
         };
         self.pending.get_or_insert(idle);
         self.answer = Answer { is_promised: true, ..Answer::default() };
-        let upstream = cx.round_trip.timeout() * UPSTREAM_HOPS;
+        let upstream = cx.rtt.timeout() * UPSTREAM_HOPS;
         self.deadline =
-            cx.now + cx.estimate(server).timeout(upstream, self.attempts.max(self.promises));
+            cx.now + cx.path_state(server).timeout(upstream, self.attempts.max(self.promises));
     }
 
     /// Whether a request has begun, and not ended yet.
@@ -269,7 +270,7 @@ impl Requests {
             && !self.answer.is_queued
         {
             self.answer.is_queued = true;
-            self.deadline = cx.now + cx.estimate(pending.server).timeout(QUEUE_DELAY, 0);
+            self.deadline = cx.now + cx.path_state(pending.server).timeout(QUEUE_DELAY, 0);
             self.release(cx);
         }
     }
@@ -289,40 +290,45 @@ impl Requests {
         let is_postponed = self.is_postponed();
         let Some(pending) = &mut self.pending else { return };
         self.last_source = Some(pending.server);
-        let estimate = cx.estimate_mut(pending.server);
-        estimate.delivered = estimate.delivered.wrapping_add(1);
+        let path_state = cx.path_state_mut(pending.server);
+        path_state.delivered = path_state.delivered.wrapping_add(1);
         if !is_last_request {
             self.answer.stragglers += 1;
             if is_useful && self.answer.count == 0 {
                 // The latest answer is queued behind this one on a slow link. Another request would
                 // only make the queue longer.
-                self.deadline = self.deadline.max(now + estimate.timeout(Duration::ZERO, 0));
+                self.deadline = self.deadline.max(now + path_state.timeout(Duration::ZERO, 0));
             }
             return;
         }
         let offset = pending.gap * u32::from(fragment.sequence);
         if self.answer.count == 0 && is_postponed {
-            pending.sent = now - offset - estimate.base();
+            pending.sent = now - offset - path_state.min_rtt();
         }
         let is_in_order = usize::from(fragment.sequence) >= self.answer.sent;
         if is_in_order {
             // The server may not keep to the gap, so allowing for it mustn't lower the base.
             let waited = now - pending.sent;
-            let sample = waited.saturating_sub(offset).max(estimate.base().min(waited));
-            let delays = *delays.get_or_insert_with(|| estimate.sample(now, sample));
+            let sample = waited.saturating_sub(offset).max(path_state.min_rtt().min(waited));
+            let delays = *delays.get_or_insert_with(|| path_state.sample(now, sample));
             self.answer.delays = Some(delays);
             self.answer.first_delays.get_or_insert(delays);
         }
         let gap = pending.gap;
         self.answer.add(fragment, size);
-        self.deadline = now + self.time_for_the_rest(now, gap, estimate);
+        self.deadline = now + self.time_for_the_rest(now, gap, path_state);
     }
 
     /// How long to wait for the rest of an answer, of which a datagram has arrived `now`.
-    fn time_for_the_rest(&mut self, now: Instant, gap: Duration, estimate: &Estimate) -> Duration {
+    fn time_for_the_rest(
+        &mut self,
+        now: Instant,
+        gap: Duration,
+        path_state: &PathState,
+    ) -> Duration {
         let answer = &mut self.answer;
         let first = *answer.first.get_or_insert(now);
-        let reordering = estimate.reordering();
+        let reordering = path_state.reordering();
         if answer.is_whole() && answer.is_useful {
             Duration::ZERO
         } else if answer.end.is_some() {
@@ -330,9 +336,9 @@ impl Requests {
         } else if answer.count > 1 {
             // The rest either follows at the same pace or is lost.
             let pace = gap.max((now - first) / (answer.count as u32 - 1));
-            reordering + pace * 3 + estimate.lateness()
+            reordering + pace * 3 + path_state.lateness()
         } else {
-            estimate.timeout(gap * 3, 0)
+            path_state.timeout(gap * 3, 0)
         }
     }
 
@@ -353,15 +359,15 @@ impl Requests {
         self.received = self.received.saturating_add(self.answer.count);
         self.mtu = self.next_mtu();
         let now = cx.now;
-        let estimate = cx.estimate_mut(pending.server);
+        let path_state = cx.path_state_mut(pending.server);
         if let Some(delays) = self.answer.delays {
-            estimate.answered_in_time(now);
-            estimate.answered(&self.delivery(&pending, estimate.delivered, delays));
-            if estimate.is_congested(now) && self.answer.count > 1 {
-                cx.downlink_full_until = now + estimate.congestion_cycle();
+            path_state.answered_in_time(now);
+            path_state.answered(&self.delivery(&pending, path_state.delivered, delays));
+            if path_state.is_congested(now) && self.answer.count > 1 {
+                cx.downlink_full_until = now + path_state.congestion_cycle();
             }
         } else if self.is_unanswered() && self.deadline <= now {
-            estimate.timed_out(now, pending.sent);
+            path_state.timed_out(now, pending.sent);
         }
         self.attempts < MAX_ATTEMPTS
     }
@@ -392,7 +398,7 @@ impl Requests {
     /// Frees the pending request's part of the path's window.
     fn release(&mut self, cx: &mut Context) {
         if let Some(pending) = &mut self.pending {
-            let requested = &mut cx.estimate_mut(pending.server).requested;
+            let requested = &mut cx.path_state_mut(pending.server).requested;
             *requested = requested.saturating_sub(std::mem::take(&mut pending.reserved));
         }
     }
@@ -489,11 +495,11 @@ impl Requests {
 /// network, and otherwise after the lowest of their addresses. Returns 0 if there are none, or if
 /// the server is among them.
 pub(super) fn site(cx: &Context, server: PeerAddr) -> u16 {
-    if cx.estimate(server).is_local() {
+    if cx.path_state(server).is_local() {
         return 0;
     }
     let Some(lowest) = cx.local_peers().next() else { return 0 };
-    let mut paths = cx.estimates.iter();
+    let mut paths = cx.path_states.iter();
     let is_zone_local = paths.all(|(peer, path)| !path.is_remote() || !cx.members.is_near(peer));
     let hash = match cx.members.own_zone().filter(|_| is_zone_local) {
         Some(_) if cx.members.is_near(server) => return 0,
@@ -569,6 +575,6 @@ mod tests {
         }
         assert_eq!(repeated, 9);
         assert!(requests.has_request(first));
-        assert_eq!(cx.estimate(cx.me()).requested, 0);
+        assert_eq!(cx.path_state(cx.me()).requested, 0);
     }
 }

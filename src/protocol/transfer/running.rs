@@ -37,7 +37,7 @@ pub(super) enum Share {
 pub(super) struct Transfer {
     pub(super) target: Target,
     pub(super) server: Path,
-    /// The member that announced the data, as long as requests go to helpers instead.
+    /// The member that announced the data, as long as requests go to join sources instead.
     pub(super) announcer: Option<Path>,
     /// The member that a busy server has said to ask instead.
     pub(super) referral: Option<PeerAddr>,
@@ -130,8 +130,8 @@ impl Transfer {
         let Some(deadline) = self.requests.deadline() else {
             return if self.is_finished(cx) { Step::End } else { Step::Wait };
         };
-        let asks_helper = self.asks_helper();
-        let is_due = deadline <= cx.now || (asks_helper && self.requests.has_no_more());
+        let asks_join_source = self.asks_join_source();
+        let is_due = deadline <= cx.now || (asks_join_source && self.requests.has_no_more());
         if let Target::Entries(entries) = &mut self.target {
             if self.requests.is_queued() {
                 // The member that is being served instead passes the entries on as rumors.
@@ -139,7 +139,7 @@ impl Transfer {
             }
             let was_shortchanged = entries.was_shortchanged();
             let has_no_more = self.requests.is_complete() || (is_due && was_shortchanged);
-            if has_no_more && !asks_helper {
+            if has_no_more && !asks_join_source {
                 let is_stand_in = |owner| was_shortchanged || self.requests.has_asked(owner);
                 entries.retain(|owner| {
                     is_worth_asking(&cx.members, owner, &self.server, is_stand_in(owner))
@@ -163,8 +163,8 @@ impl Transfer {
         }
     }
 
-    /// Whether the last request went to a helper other than the announcer.
-    fn asks_helper(&self) -> bool {
+    /// Whether the last request went to a join source other than the announcer.
+    fn asks_join_source(&self) -> bool {
         self.announcer.is_some_and(|announcer| announcer.to != self.server.to)
     }
 

@@ -5,17 +5,17 @@ use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, is_much_longer};
 use crate::protocol::state::Members;
-use crate::protocol::transfer::helpers::{Helpers, path_without_delay};
+use crate::protocol::transfer::join_sources::{JoinSources, path_without_delay};
 use crate::protocol::transfer::requests::{Requests, site};
 use crate::protocol::transfer::running::Transfer;
 
 /// The server for a transfer's next request, if it should change. A value has a `source`, and a
-/// joining node has `helpers`. The first rule that applies decides.
+/// joining node has `join_sources`. The first rule that applies decides.
 pub(super) fn next(
     cx: &mut Context,
     transfer: &mut Transfer,
     source: Option<&mut Path>,
-    helpers: Option<&mut Helpers>,
+    join_sources: Option<&mut JoinSources>,
 ) -> Option<Path> {
     let owner = transfer.owner()?;
     let server = transfer.server.peer();
@@ -44,16 +44,17 @@ pub(super) fn next(
         }
     }
 
-    // A joining node asks its helpers in turn, until one of them can't help.
+    // A joining node asks its join sources in turn, until one of them can't help.
     if let Some(announcer) = transfer.announcer {
         if requests.failures().is_some() || requests.has_no_more() {
-            if let Some(helpers) = helpers.filter(|_| requests.has_failed()) {
-                helpers.remove(server);
+            if let Some(join_sources) = join_sources.filter(|_| requests.has_failed()) {
+                join_sources.remove(server);
             }
             return transfer.announcer.take();
         }
-        let helper = helpers.filter(|_| !transfer.is_outpaced())?.next(cx, announcer.peer())?;
-        return path_without_delay(cx, helper);
+        let join_source =
+            join_sources.filter(|_| !transfer.is_outpaced())?.next(cx, announcer.peer())?;
+        return path_without_delay(cx, join_source);
     }
 
     let saves_a_copy = may_move && !transfer.is_value() && shares_slow_link(cx, server, owner);
@@ -82,24 +83,24 @@ pub(super) fn next(
 /// transfers would time out one after the other.
 pub(super) fn avoid_silent(cx: &Context, transfer: &mut Transfer) {
     let server = transfer.server.peer();
-    let is_stuck = cx.estimate(server).is_silent() && Requests::room(cx, server) == 0;
+    let is_stuck = cx.path_state(server).is_silent() && Requests::room(cx, server) == 0;
     if is_stuck && let Some(owner) = transfer.owner().filter(|it| is_answering(cx, *it)) {
         transfer.server = cx.path_to(owner);
     }
 }
 
 fn is_answering(cx: &Context, peer: PeerAddr) -> bool {
-    cx.members.is_alive(peer) && !cx.estimate(peer).is_silent()
+    cx.members.is_alive(peer) && !cx.path_state(peer).is_silent()
 }
 
 /// Whether the owner is behind the same slow link as a server. A site gets one copy from each of
 /// its servers, so its members should then all ask the owner.
 fn shares_slow_link(cx: &Context, server: PeerAddr, owner: PeerAddr) -> bool {
-    let path = cx.estimate(server);
-    let direct = cx.estimate(owner);
+    let path = cx.path_state(server);
+    let direct = cx.path_state(owner);
     let is_beside_server = match cx.members.zone(owner) {
         Some(zone) => cx.members.zone(server) == Some(zone),
-        None => direct.base() < path.base() * 3 / 2,
+        None => direct.min_rtt() < path.min_rtt() * 3 / 2,
     };
     let is_as_good = server != owner && is_beside_server && direct.timeouts() == 0;
     is_as_good && path.was_congested(cx.now) && site(cx, server) != 0
@@ -108,16 +109,16 @@ fn shares_slow_link(cx: &Context, server: PeerAddr, owner: PeerAddr) -> bool {
 /// The member that has announced data, unless it is silent or the owner is much quicker to reach.
 pub(super) fn nearest(cx: &Context, source: Path, owner: PeerAddr) -> Path {
     let is_poor =
-        cx.estimate(source.peer()).is_silent() || is_much_slower(cx, source.peer(), owner);
+        cx.path_state(source.peer()).is_silent() || is_much_slower(cx, source.peer(), owner);
     if is_poor && cx.members.is_alive(owner) { cx.path_to(owner) } else { source }
 }
 
 /// Whether the path to a peer is much slower than the path to another one, which is in good order.
 fn is_much_slower(cx: &Context, peer: PeerAddr, other: PeerAddr) -> bool {
-    let other = cx.estimate(other);
+    let other = cx.path_state(other);
     let is_in_order =
         other.current().is_some() && other.timeouts() == 0 && !other.is_congested(cx.now);
-    is_in_order && is_much_longer(cx.estimate(peer).round_trip(), other.round_trip())
+    is_in_order && is_much_longer(cx.path_state(peer).rtt(), other.rtt())
 }
 
 /// Whether an owner may answer. One that is leaving stays until its peers have its map.

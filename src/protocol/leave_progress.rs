@@ -24,17 +24,17 @@ const ROUND_TRIPS: u32 = 4;
 /// one suggests a slow link, where queues and backoffs last for seconds.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(15);
-/// Steps stop counting after this time, plus the time to send the node's data at [`SLOWEST_RATE`].
+/// Steps stop counting after this time, plus the time to send the node's data at [`MIN_RATE`].
 /// Otherwise a peer that keeps coming up with new requests could hold the node forever.
 const BASE_TIME: Duration = Duration::from_secs(30);
 /// In bytes per second, which is about one datagram per round trip on the longest links.
-const SLOWEST_RATE: u64 = 1_000;
+const MIN_RATE: u64 = 1_000;
 /// How many requests are remembered to recognize repeats.
 const REMEMBERED: usize = 1_024;
 
 /// The progress of this node's handover and leave.
 #[derive(Debug)]
-pub(crate) struct Headway {
+pub(crate) struct LeaveProgress {
     began: Instant,
     ends: Instant,
     /// The table's number of changes at the beginning.
@@ -45,12 +45,12 @@ pub(crate) struct Headway {
     requests: VecDeque<u64>,
 }
 
-impl Headway {
-    pub(crate) fn new(now: Instant, table: &Table, own_map: &Map) -> Headway {
+impl LeaveProgress {
+    pub(crate) fn new(now: Instant, table: &Table, own_map: &Map) -> LeaveProgress {
         let bytes = (table.size().bytes + own_map.bytes()) as u64;
-        Headway {
+        LeaveProgress {
             began: now,
-            ends: now + BASE_TIME + Duration::from_secs(bytes / SLOWEST_RATE),
+            ends: now + BASE_TIME + Duration::from_secs(bytes / MIN_RATE),
             changes: table.changes(),
             next_step: now,
             requests: VecDeque::new(),
@@ -58,8 +58,8 @@ impl Headway {
     }
 
     /// Whether it is worth waiting for the peers any longer.
-    pub(crate) fn continues(&self, now: Instant, round_trip: Duration) -> bool {
-        now < self.next_step + round_trip * ROUND_TRIPS
+    pub(crate) fn continues(&self, now: Instant, rtt: Duration) -> bool {
+        now < self.next_step + rtt * ROUND_TRIPS
     }
 
     /// Gives the peers time to answer something new, such as the announcement of the leave.
@@ -122,11 +122,12 @@ mod tests {
 
     /// For how many seconds a peer holds up the leave if it sends a request every second.
     fn held_up_by(request: impl Fn(u64) -> u64) -> u64 {
-        let mut headway = Headway::new(Instant::ZERO, &Table::default(), &Map::default());
+        let mut leave_progress =
+            LeaveProgress::new(Instant::ZERO, &Table::default(), &Map::default());
         let gives_up = |&second: &u64| {
             let now = Instant::ZERO + Duration::from_secs(second);
-            headway.handle_request(now, request(second));
-            !headway.continues(now, Duration::ZERO)
+            leave_progress.handle_request(now, request(second));
+            !leave_progress.continues(now, Duration::ZERO)
         };
         (0..1_000).find(gives_up).unwrap()
     }

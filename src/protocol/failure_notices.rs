@@ -22,9 +22,9 @@ use crate::protocol::wire::{Message, Ping};
 const PINGS_PER_INTERVAL: usize = 8;
 
 #[derive(Debug, Default)]
-pub(super) struct Verdicts {
+pub(super) struct FailureNotices {
     /// At most one for each peer.
-    untold: Vec<Verdict>,
+    untold: Vec<FailureNotice>,
     /// A peer that has listed this node as failed since the last event.
     reporter: Option<PeerAddr>,
     last_event: Option<Instant>,
@@ -32,7 +32,7 @@ pub(super) struct Verdicts {
 
 /// A failure that this node has reported to its application.
 #[derive(Debug)]
-struct Verdict {
+struct FailureNotice {
     peer: PeerAddr,
     generation: u64,
     was_sent: bool,
@@ -40,7 +40,7 @@ struct Verdict {
     ping: Option<u32>,
 }
 
-impl Verdict {
+impl FailureNotice {
     /// Returns for how long the peer has been back, if it is.
     fn time_since_return(&self, now: Instant, members: &Members) -> Option<Duration> {
         let is_back = members.is_alive(self.peer) && !members.is_doubted(self.peer);
@@ -48,11 +48,11 @@ impl Verdict {
     }
 }
 
-impl Verdicts {
+impl FailureNotices {
     /// Notes that this node has emitted [`Event::PeerFailed`].
     pub(super) fn add(&mut self, peer: PeerAddr, generation: u64) {
-        self.untold.retain(|verdict| verdict.peer != peer);
-        self.untold.push(Verdict { peer, generation, was_sent: false, ping: None });
+        self.untold.retain(|notice| notice.peer != peer);
+        self.untold.push(FailureNotice { peer, generation, was_sent: false, ping: None });
     }
 
     /// When this node last told its application that a peer had reported it as failed.
@@ -62,29 +62,29 @@ impl Verdicts {
 
     pub(super) fn handle_interval(&mut self, cx: &mut Context) {
         self.emit(cx);
-        self.untold.retain(|verdict| {
-            let member = cx.members.get(verdict.peer);
+        self.untold.retain(|notice| {
+            let member = cx.members.get(notice.peer);
             member.is_some_and(|it| {
-                it.generation() == verdict.generation && it.state() != MemberState::Left
+                it.generation() == notice.generation && it.state() != MemberState::Left
             })
         });
-        let is_due = |verdict: &&mut Verdict| {
-            !verdict.was_sent || verdict.time_since_return(cx.now, &cx.members).is_some()
+        let is_due = |notice: &&mut FailureNotice| {
+            !notice.was_sent || notice.time_since_return(cx.now, &cx.members).is_some()
         };
-        let mut due: Vec<&mut Verdict> = self.untold.iter_mut().filter(is_due).collect();
+        let mut due: Vec<&mut FailureNotice> = self.untold.iter_mut().filter(is_due).collect();
         cx.rng.shuffle(&mut due);
-        for verdict in due.into_iter().take(PINGS_PER_INTERVAL) {
-            verdict.was_sent = true;
-            let time_since_return = verdict.time_since_return(cx.now, &cx.members);
-            if time_since_return.is_some() && verdict.ping.is_none() {
-                verdict.ping = Some(cx.rng.u32(1..));
+        for notice in due.into_iter().take(PINGS_PER_INTERVAL) {
+            notice.was_sent = true;
+            let time_since_return = notice.time_since_return(cx.now, &cx.members);
+            if time_since_return.is_some() && notice.ping.is_none() {
+                notice.ping = Some(cx.rng.u32(1..));
             }
             let ping = Ping {
-                id: verdict.ping.unwrap_or(0),
+                id: notice.ping.unwrap_or(0),
                 failed_ago: Some(time_since_return.unwrap_or_default()),
                 ..Ping::default()
             };
-            cx.send(&cx.path_to(verdict.peer).bare(), &Message::Ping(ping));
+            cx.send(&cx.path_to(notice.peer).bare(), &Message::Ping(ping));
         }
     }
 

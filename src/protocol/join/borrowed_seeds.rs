@@ -2,7 +2,7 @@
 //! restarted.
 //!
 //! A new process at a member's address only answers nodes with which it has a seed in common. Such
-//! a node may have none, so it borrows one from its *sponsor*, the member that answered its join.
+//! a node may have none, so it borrows one from the member that answered its join.
 
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
@@ -10,25 +10,25 @@ use crate::protocol::join::contacts::{Contacts, as_seed};
 use crate::protocol::wire::Retry;
 
 /// How many different seeds a node borrows.
-const MAX_SPONSORS: usize = 8;
+const MAX_SEEDS: usize = 8;
 /// How many of the latest peers to fail, and to leave, it looks for.
 const MAX_SOUGHT: usize = 8;
 
 #[derive(Debug, Default)]
-pub(super) struct Sponsors {
+pub(super) struct BorrowedSeeds {
     /// Latest first.
-    list: Vec<Sponsor>,
+    list: Vec<BorrowedSeed>,
     has_answer: bool,
 }
 
 #[derive(Debug)]
-struct Sponsor {
-    peer: PeerAddr,
+struct BorrowedSeed {
+    lender: PeerAddr,
     /// The hash of one of its seeds.
     seed: u32,
 }
 
-impl Sponsors {
+impl BorrowedSeeds {
     /// Asks a peer for a seed. After a restart, this node is found rather than joined, so nobody
     /// has lent it one.
     pub(super) fn ask_if_needed(&self, cx: &mut Context, contacts: &mut Contacts) {
@@ -43,30 +43,30 @@ impl Sponsors {
         if seed == Retry::NO_SEED || seed == as_seed(me) {
             return;
         }
-        self.list.retain(|sponsor| sponsor.seed != seed);
-        self.list.insert(0, Sponsor { peer, seed });
-        self.list.truncate(MAX_SPONSORS);
+        self.list.retain(|borrowed| borrowed.seed != seed);
+        self.list.insert(0, BorrowedSeed { lender: peer, seed });
+        self.list.truncate(MAX_SEEDS);
     }
 
     pub(super) fn latest_seed(&self) -> Option<u32> {
-        self.list.first().map(|sponsor| sponsor.seed)
+        self.list.first().map(|borrowed| borrowed.seed)
     }
 
-    /// While a sponsor is gone, contacts one of the peers that have departed. That ends when they
-    /// are forgotten.
+    /// While the lender of a seed is gone, contacts one of the peers that have departed. That ends
+    /// when they are forgotten.
     pub(super) fn look_for_cluster(&self, cx: &mut Context, contacts: &mut Contacts) {
-        let Some(sponsor) = cx.rng.choice(&self.list) else { return };
-        if cx.members.is_alive(sponsor.peer) {
+        let Some(borrowed) = cx.rng.choice(&self.list) else { return };
+        if cx.members.is_alive(borrowed.lender) {
             return;
         }
         let mut departed = Vec::new();
         for state in [MemberState::Failed, MemberState::Left] {
             let peers = cx.members.in_state(state);
             departed.extend(peers.iter().rev().take(MAX_SOUGHT).copied());
-            departed.extend(peers.iter().find(|peer| **peer == sponsor.peer));
+            departed.extend(peers.iter().find(|peer| **peer == borrowed.lender));
         }
         if let Some(peer) = cx.rng.choice(departed) {
-            contacts.send(cx, peer.socket_addr(), sponsor.seed);
+            contacts.send(cx, peer.socket_addr(), borrowed.seed);
         }
     }
 }

@@ -15,17 +15,17 @@ const MIN_SAMPLE_GAP: Duration = Duration::from_millis(20);
 
 /// The smoothed round-trip time and its mean deviation (RFC 6298, section 2).
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RoundTrip {
-    mean: Duration,
+pub(crate) struct RttEstimator {
+    smoothed: Duration,
     deviation: Duration,
     previous: Duration,
     next_sample: Instant,
 }
 
-impl RoundTrip {
+impl RttEstimator {
     /// Before the first sample.
-    pub(crate) const UNKNOWN: RoundTrip = RoundTrip {
-        mean: Duration::ZERO,
+    pub(crate) const UNKNOWN: RttEstimator = RttEstimator {
+        smoothed: Duration::ZERO,
         deviation: Duration::from_millis(50),
         previous: Duration::ZERO,
         next_sample: Instant::ZERO,
@@ -39,25 +39,25 @@ impl RoundTrip {
         self.next_sample = now + MIN_SAMPLE_GAP;
         let sample = sample.min(MAX_SAMPLE.max(self.previous * 2));
         self.previous = sample;
-        if self.mean.is_zero() {
-            self.mean = sample;
+        if self.smoothed.is_zero() {
+            self.smoothed = sample;
             self.deviation = sample / 2;
             return;
         }
-        self.deviation = (self.deviation * 3 + self.mean.abs_diff(sample)) / 4;
-        self.mean = (self.mean * 7 + sample) / 8;
+        self.deviation = (self.deviation * 3 + self.smoothed.abs_diff(sample)) / 4;
+        self.smoothed = (self.smoothed * 7 + sample) / 8;
     }
 
-    pub(crate) fn mean(&self) -> Duration {
-        self.mean
+    pub(crate) fn smoothed(&self) -> Duration {
+        self.smoothed
     }
 
     /// The time after which an answer counts as lost.
     pub(crate) fn timeout(&self) -> Duration {
-        self.mean + self.lateness()
+        self.smoothed + self.lateness()
     }
 
-    /// How much later than the mean that is.
+    /// How much later than the smoothed RTT that is.
     pub(crate) fn lateness(&self) -> Duration {
         (self.deviation * 4).clamp(MIN_LATENESS, self.previous.max(MAX_SAMPLE / 2))
     }
@@ -69,12 +69,12 @@ mod tests {
 
     #[test]
     fn pause_does_not_count_as_a_round_trip() {
-        let mut round_trip = RoundTrip::UNKNOWN;
-        round_trip.sample(Instant::ZERO, Duration::from_secs(3_600));
+        let mut rtt = RttEstimator::UNKNOWN;
+        rtt.sample(Instant::ZERO, Duration::from_secs(3_600));
         for second in 1..=40 {
             let now = Instant::ZERO + Duration::from_secs(second);
-            round_trip.sample(now, Duration::from_millis(100));
+            rtt.sample(now, Duration::from_millis(100));
         }
-        assert!((120..150).contains(&round_trip.timeout().as_millis()), "{round_trip:?}");
+        assert!((120..150).contains(&rtt.timeout().as_millis()), "{rtt:?}");
     }
 }

@@ -21,7 +21,7 @@ const PERIOD_IN_DOUBT: u32 = 5;
 const PERIOD_IN_A_ZONE: u64 = 10;
 
 #[derive(Debug, Default)]
-pub(crate) struct RoundTripCheck {
+pub(crate) struct RttCheck {
     pending: Vec<Check>,
 }
 
@@ -32,7 +32,7 @@ struct Check {
     sent: Instant,
 }
 
-impl RoundTripCheck {
+impl RttCheck {
     /// Sends the pings that are due. `observed` tells for each member whether it has needed a probe
     /// in this interval.
     pub(crate) fn handle_interval(
@@ -42,9 +42,9 @@ impl RoundTripCheck {
     ) {
         let interval = cx.config.interval;
         self.pending.retain(|check| cx.now - check.sent < interval * PERIOD_IN_DOUBT);
-        let has_remote_peers = cx.estimates.has_remote();
+        let has_remote_peers = cx.path_states.has_remote();
         for (peer, was_probed) in observed {
-            let path = cx.estimate(peer);
+            let path = cx.path_state(peer);
             let age = path.age(cx.now).unwrap_or(Duration::MAX);
             let is_in_doubt = was_probed || path.may_have_moved();
             let is_due = if is_in_doubt {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::{PathStats, PeerAddr};
 use crate::protocol::path::delay::DelayFilter;
-use crate::protocol::path::round_trip::{MIN_LATENESS, RoundTrip};
-use crate::protocol::path::window::{Delays, Flight, MIN_WINDOW, Window, target_queue};
+use crate::protocol::path::rtt::{MIN_LATENESS, RttEstimator};
+use crate::protocol::path::window::{CongestionWindow, Delays, Flight, MIN_WINDOW, target_queue};
 use crate::protocol::wire::SAFE_DATAGRAM;
 
 /// The first window for rumors. It is small, because a neighbor's address could be forged to point
@@ -16,11 +16,13 @@ const FIRST_OUTGOING: usize = 4 * SAFE_DATAGRAM;
 /// The first window for answers (RFC 9002, section 7.2).
 const FIRST_INCOMING: usize = 10 * SAFE_DATAGRAM;
 /// A peer that answers within this time is on the local network.
-pub(crate) const LOCAL_ROUND_TRIP: Duration = Duration::from_millis(5);
+pub(crate) const LOCAL_RTT: Duration = Duration::from_millis(5);
 /// The backoff ends here, or at twice the timeout if that is longer.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// No timeout is longer, however late some answers were (RFC 6298, section 2.5).
 const MAX_TIMEOUT: Duration = Duration::from_secs(10);
+/// A window makes up for at most this much waiting for the lost end of an answer.
+const MAX_IDLE_TIME: Duration = Duration::from_millis(500);
 /// A queue gets this long to drain, plus a few round trips.
 const DRAIN_TIME: Duration = Duration::from_secs(2);
 /// Random loss rarely takes half of this many datagrams.
@@ -34,15 +36,15 @@ const LOSS_SAMPLES: usize = 32;
 /// The longest run of timeouts that counts toward their average.
 const MAX_RANDOM_RUN: u32 = 3;
 /// An estimate that hasn't been used for this long is out of date (RFC 7661, section 4.4.3).
-const KEPT_FOR: Duration = Duration::from_secs(300);
+const PATH_TTL: Duration = Duration::from_secs(300);
 /// The maximum number of estimates. Only peers that this node exchanges data with need one.
-const MAX_KEPT: usize = 256;
+const MAX_PATHS: usize = 256;
 
 /// The path to one peer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Estimate {
+pub(crate) struct PathState {
     /// The cluster's estimate stands in until the first sample.
-    round_trip: RoundTrip,
+    rtt: RttEstimator,
     delay: Option<DelayFilter>,
     /// The share of the recent datagrams that were lost.
     loss: f32,
@@ -55,9 +57,9 @@ pub(crate) struct Estimate {
     /// count as another timeout.
     last_outcome: Instant,
     /// For the rumors that this node sends.
-    pub(crate) outgoing: Window,
+    pub(crate) outgoing: CongestionWindow,
     /// For the answers that this node asks for.
-    pub(crate) incoming: Window,
+    pub(crate) incoming: CongestionWindow,
     /// The bytes that this node has asked for, and is still waiting for.
     pub(crate) requested: usize,
     /// Counts the datagrams in answers.
@@ -83,18 +85,18 @@ pub(crate) struct Delivery {
     pub(crate) last: Delays,
 }
 
-impl Estimate {
-    fn new(guess: RoundTrip, now: Instant) -> Self {
-        Estimate {
-            round_trip: guess,
+impl PathState {
+    fn new(guess: RttEstimator, now: Instant) -> Self {
+        PathState {
+            rtt: guess,
             delay: None,
             loss: 0.0,
             congested_until: Instant::ZERO,
             timeouts: 0,
             usual_timeouts: 0.0,
             last_outcome: now,
-            outgoing: Window::new(FIRST_OUTGOING),
-            incoming: Window::new(FIRST_INCOMING),
+            outgoing: CongestionWindow::new(FIRST_OUTGOING),
+            incoming: CongestionWindow::new(FIRST_INCOMING),
             requested: 0,
             delivered: 0,
         }
@@ -104,26 +106,26 @@ impl Estimate {
     pub(crate) fn sample(&mut self, now: Instant, sample: Duration) -> Delays {
         let is_lossy = self.is_lossy();
         let delay = self.delay.get_or_insert_with(|| {
-            self.round_trip = RoundTrip::UNKNOWN;
+            self.rtt = RttEstimator::UNKNOWN;
             DelayFilter::new(now, sample)
         });
-        self.round_trip.sample(now, sample);
+        self.rtt.sample(now, sample);
         let queued = delay.sample(now, sample);
-        let base = delay.base();
-        let is_congested = delay.own_queue() > target_queue(base);
+        let min_rtt = delay.min_rtt();
+        let is_congested = delay.own_queue() > target_queue(min_rtt);
         // A short queue overflows before it gets long. Unlike random loss, that does come with some
         // delay (TCP Veno: Fu, Liew 2003).
         let may_overflow = is_lossy && delay.own_queue() > MIN_LATENESS;
-        let foreign = delay.unloaded() - base;
+        let foreign = delay.unloaded() - min_rtt;
         if is_congested || may_overflow {
             self.congested_until = now + self.congestion_cycle();
         }
-        Delays { base, foreign, queued, is_congested }
+        Delays { min_rtt, foreign, queued, is_congested }
     }
 
     /// This outlasts the time that a queue takes to drain and to fill again.
     pub(crate) fn congestion_cycle(&self) -> Duration {
-        self.round_trip() * 4 + DRAIN_TIME
+        self.rtt() * 4 + DRAIN_TIME
     }
 
     /// Notes that some of the datagrams that were `sent` were `lost`.
@@ -147,18 +149,18 @@ impl Estimate {
     }
 
     /// The smoothed round trip.
-    pub(crate) fn round_trip(&self) -> Duration {
-        self.round_trip.mean()
+    pub(crate) fn rtt(&self) -> Duration {
+        self.rtt.smoothed()
     }
 
     /// The round trip without any queue, or zero before the first sample.
-    pub(crate) fn base(&self) -> Duration {
+    pub(crate) fn min_rtt(&self) -> Duration {
         self.distance().unwrap_or_default()
     }
 
     /// The same, or `None` before the first sample.
     pub(crate) fn distance(&self) -> Option<Duration> {
-        self.delay.as_ref().map(DelayFilter::base)
+        self.delay.as_ref().map(DelayFilter::min_rtt)
     }
 
     /// The round trip that sending less wouldn't shorten, or zero before the first sample.
@@ -174,8 +176,8 @@ impl Estimate {
     /// What the application gets to see, or `None` before the first sample.
     pub(crate) fn stats(&self, now: Instant) -> Option<PathStats> {
         let age = self.age(now)?;
-        let min_rtt = self.base();
-        let rtt = self.round_trip().max(min_rtt);
+        let min_rtt = self.min_rtt();
+        let rtt = self.rtt().max(min_rtt);
         // Unlike the controller, an operator also cares about a queue that others have filled.
         // Their controllers keep it short, but only stop speeding up at half the target.
         let has_queue = rtt - min_rtt > target_queue(min_rtt) / 2 && age <= self.congestion_cycle();
@@ -184,7 +186,7 @@ impl Estimate {
 
     /// Whether further samples may show that the peer is much farther away than it was.
     pub(crate) fn may_have_moved(&self) -> bool {
-        is_much_longer(self.unloaded(), self.base())
+        is_much_longer(self.unloaded(), self.min_rtt())
     }
 
     /// The round trip of the last few samples, if there were any.
@@ -196,7 +198,7 @@ impl Estimate {
     /// had time to drain.
     fn longest_wait(&self, now: Instant) -> Duration {
         let delay = self.delay.filter(|it| now - it.last_arrival() <= self.congestion_cycle());
-        delay.map_or(Duration::ZERO, |delay| delay.longest().saturating_sub(delay.base()))
+        delay.map_or(Duration::ZERO, |delay| delay.longest().saturating_sub(delay.min_rtt()))
     }
 
     /// Whether the path has recently had a long queue, or loss that suggests a full one.
@@ -206,7 +208,7 @@ impl Estimate {
 
     /// Whether the path leaves the local network.
     pub(crate) fn is_remote(&self) -> bool {
-        self.base() > LOCAL_ROUND_TRIP
+        self.min_rtt() > LOCAL_RTT
     }
 
     /// Whether the path is known to stay within the local network.
@@ -216,24 +218,24 @@ impl Estimate {
 
     /// Whether the path has been congested within the last few minutes.
     pub(crate) fn was_congested(&self, now: Instant) -> bool {
-        self.is_congested(now - KEPT_FOR)
+        self.is_congested(now - PATH_TTL)
     }
 
     /// How much later than usual a datagram has to be to count as lost.
     pub(crate) fn lateness(&self) -> Duration {
-        self.round_trip.lateness()
+        self.rtt.lateness()
     }
 
     /// How long to wait for a datagram that a later one has overtaken (RFC 8985, section 7.1).
     pub(crate) fn reordering(&self) -> Duration {
-        (self.round_trip() / 4).max(MIN_REORDERING)
+        (self.rtt() / 4).max(MIN_REORDERING)
     }
 
     /// How long to wait for an answer that the peer may hold back for `delay`, if `failures`
     /// earlier attempts have come to nothing (RFC 6298, section 5.5). The backoff begins once
     /// random loss no longer explains them.
     pub(crate) fn timeout(&self, delay: Duration, failures: u32) -> Duration {
-        let timeout = self.round_trip.timeout() + delay;
+        let timeout = self.rtt.timeout() + delay;
         let doublings = self.timeouts.max(failures).saturating_sub(self.random_timeouts()).min(8);
         (timeout * (1 << doublings)).min(MAX_BACKOFF.max(timeout * 2)).min(MAX_TIMEOUT)
     }
@@ -278,9 +280,9 @@ impl Estimate {
     /// The time over which the peer should spread an answer of this size.
     pub(crate) fn span_for(&self, bytes: usize) -> Duration {
         // A traffic shaper is slow, but adds nothing to the shortest round trip.
-        let shaped = if self.is_remote() { Duration::ZERO } else { self.round_trip() };
-        let round_trip = self.turnaround().max(shaped);
-        self.incoming.span_for(bytes, round_trip, self.is_lossy())
+        let shaped = if self.is_remote() { Duration::ZERO } else { self.rtt() };
+        let rtt = self.turnaround().max(shaped);
+        self.incoming.span_for(bytes, rtt, self.is_lossy())
     }
 
     /// How many more bytes this node may ask for.
@@ -300,7 +302,7 @@ impl Estimate {
         }
         if others >= arrived {
             // Many small answers share the path, and have been arriving for the whole round trip.
-            span += self.base();
+            span += self.min_rtt();
         } else {
             others = 0;
         }
@@ -317,7 +319,7 @@ impl Estimate {
         let carried = if delays.is_congested { delivered.max(2).min(sent) } else { sent };
         let flight = Flight { bytes: (others + carried) * SAFE_DATAGRAM, span };
         let size = self.incoming.size();
-        self.incoming.adapt(flight, Delays { base: self.turnaround(), ..delays });
+        self.incoming.adapt(flight, Delays { min_rtt: self.turnaround(), ..delays });
         if has_overflowed && expected >= LARGE_ANSWER {
             self.incoming.limit_to(size / 2);
         }
@@ -326,13 +328,13 @@ impl Estimate {
     /// Whether a request should go out twice. Losing it would leave the path idle until its
     /// timeout, and that may be likely, or take much longer than the `usual` round trip.
     pub(crate) fn needs_spare_request(&self, usual: Duration) -> bool {
-        self.is_lossy() || is_much_longer(self.round_trip(), usual)
+        self.is_lossy() || is_much_longer(self.rtt(), usual)
     }
 
     /// How long the path is idle between two answers. Loss makes many of them end with a timeout.
     fn turnaround(&self) -> Duration {
-        let timeout = self.lateness().min(MAX_BACKOFF / 4);
-        if self.is_lossy() { self.base() + timeout } else { self.base() }
+        let timeout = self.lateness().min(MAX_IDLE_TIME);
+        if self.is_lossy() { self.min_rtt() + timeout } else { self.min_rtt() }
     }
 
     /// A generous estimate of the time that it takes to fetch this much.
@@ -346,59 +348,67 @@ impl Estimate {
             return 0.0;
         }
         let size = self.incoming.size();
-        size as f32 / (self.base() + self.incoming.sending_time(size)).as_secs_f32().max(1e-3)
+        size as f32 / (self.min_rtt() + self.incoming.sending_time(size)).as_secs_f32().max(1e-3)
     }
 }
 
 /// Whether one round trip is longer than another by more than chance.
-pub(crate) fn is_much_longer(round_trip: Duration, other: Duration) -> bool {
-    round_trip > other * 2 + MIN_LATENESS
+pub(crate) fn is_much_longer(rtt: Duration, other: Duration) -> bool {
+    rtt > other * 2 + MIN_LATENESS
 }
 
 /// The estimates for all peers, sorted by address.
 #[derive(Debug, Default)]
-pub(crate) struct Estimates(Vec<Kept>);
+pub(crate) struct PathStates(Vec<Slot>);
 
 #[derive(Debug)]
-struct Kept {
+struct Slot {
     peer: PeerAddr,
     used: Instant,
-    estimate: Estimate,
+    path_state: PathState,
 }
 
-impl Estimates {
+impl PathStates {
     /// The estimate for a peer, or a first one that is based on `guess`.
-    pub(crate) fn get(&self, peer: PeerAddr, guess: RoundTrip) -> Estimate {
+    pub(crate) fn get(&self, peer: PeerAddr, guess: RttEstimator) -> PathState {
         match self.find(peer) {
-            Ok(index) => self.0[index].estimate,
-            Err(_) => Estimate::new(guess, Instant::ZERO),
+            Ok(index) => self.0[index].path_state,
+            Err(_) => PathState::new(guess, Instant::ZERO),
         }
     }
 
-    /// Like [`Estimates::get`], but keeps the estimate.
-    pub(crate) fn keep(&mut self, now: Instant, peer: PeerAddr, guess: RoundTrip) -> &mut Estimate {
-        if self.0.len() >= MAX_KEPT && self.find(peer).is_err() {
-            let oldest = (0..MAX_KEPT).min_by_key(|index| self.0[*index].used);
+    /// Like [`PathStates::get`], but keeps the estimate.
+    pub(crate) fn keep(
+        &mut self,
+        now: Instant,
+        peer: PeerAddr,
+        guess: RttEstimator,
+    ) -> &mut PathState {
+        if self.0.len() >= MAX_PATHS && self.find(peer).is_err() {
+            let oldest = (0..MAX_PATHS).min_by_key(|index| self.0[*index].used);
             self.0.remove(oldest.unwrap_or(0));
         }
         let index = self.find(peer).unwrap_or_else(|index| {
-            let estimate = Estimate::new(guess, now);
-            self.0.insert(index, Kept { peer, used: now, estimate });
+            let path_state = PathState::new(guess, now);
+            self.0.insert(index, Slot { peer, used: now, path_state });
             index
         });
         self.0[index].used = now;
-        &mut self.0[index].estimate
+        &mut self.0[index].path_state
     }
 
     /// The peer with the shortest current round trip, among those that `is_eligible`.
     pub(crate) fn nearest(&self, is_eligible: impl Fn(PeerAddr) -> bool) -> Option<PeerAddr> {
-        let eligible = self.0.iter().filter(|kept| is_eligible(kept.peer));
-        eligible.filter_map(|kept| Some((kept.estimate.current()?, kept.peer))).min().map(|it| it.1)
+        let eligible = self.0.iter().filter(|slot| is_eligible(slot.peer));
+        eligible
+            .filter_map(|slot| Some((slot.path_state.current()?, slot.peer)))
+            .min()
+            .map(|it| it.1)
     }
 
     /// The estimates that are kept, by address.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (PeerAddr, &Estimate)> {
-        self.0.iter().map(|kept| (kept.peer, &kept.estimate))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (PeerAddr, &PathState)> {
+        self.0.iter().map(|slot| (slot.peer, &slot.path_state))
     }
 
     /// Whether any path leaves the local network.
@@ -413,12 +423,12 @@ impl Estimates {
 
     /// Forgets what is out of date.
     pub(crate) fn handle_interval(&mut self, now: Instant) {
-        self.0.retain(|kept| now - kept.used < KEPT_FOR);
+        self.0.retain(|slot| now - slot.used < PATH_TTL);
         self.0.shrink_to_fit();
     }
 
     fn find(&self, peer: PeerAddr) -> Result<usize, usize> {
-        self.0.binary_search_by_key(&peer, |kept| kept.peer)
+        self.0.binary_search_by_key(&peer, |slot| slot.peer)
     }
 }
 
@@ -432,11 +442,11 @@ mod tests {
 
     #[test]
     fn growing_queue_is_congestion_but_stray_datagrams_and_a_longer_route_are_not() {
-        let mut estimate = Estimate::new(RoundTrip::UNKNOWN, Instant::ZERO);
+        let mut path_state = PathState::new(RttEstimator::UNKNOWN, Instant::ZERO);
         let mut now = Instant::ZERO;
-        let mut is_congested = |pause, round_trip| {
+        let mut is_congested = |pause, rtt| {
             now = now + ms(pause);
-            estimate.sample(now, ms(round_trip)).is_congested
+            path_state.sample(now, ms(rtt)).is_congested
         };
         assert_eq!([1, 900, 900, 1].map(|it| is_congested(10, it)), [false; 4]);
         assert_eq!([310, 10, 10, 10].map(|pause| is_congested(pause, 300)), [false; 4]);
@@ -448,30 +458,30 @@ mod tests {
 
     #[test]
     fn backoff_begins_with_the_second_timeout_and_ends_with_a_timely_answer() {
-        let mut estimate = Estimate::new(RoundTrip::UNKNOWN, Instant::ZERO);
+        let mut path_state = PathState::new(RttEstimator::UNKNOWN, Instant::ZERO);
         let mut now = Instant::ZERO;
         let timeouts = [(); 7].map(|()| {
-            let timeout = estimate.timeout(Duration::ZERO, 0);
-            estimate.timed_out(now + timeout, now);
+            let timeout = path_state.timeout(Duration::ZERO, 0);
+            path_state.timed_out(now + timeout, now);
             // Everything that was sent together counts once.
-            estimate.timed_out(now + timeout, now);
+            path_state.timed_out(now + timeout, now);
             now = now + timeout;
             timeout.as_millis()
         });
         assert_eq!(timeouts, [200, 200, 400, 800, 1_600, 2_000, 2_000]);
-        estimate.answered_in_time(now);
-        assert_eq!(estimate.timeout(Duration::ZERO, 0), ms(200));
+        path_state.answered_in_time(now);
+        assert_eq!(path_state.timeout(Duration::ZERO, 0), ms(200));
     }
 
     #[test]
     fn estimates_are_bounded_and_expire() {
-        let mut estimates = Estimates::default();
+        let mut path_states = PathStates::default();
         for port in 1..1_000 {
             let peer = std::net::SocketAddr::from(([10, 0, 0, 1], port)).into();
-            estimates.keep(Instant::from_micros(port.into()), peer, RoundTrip::UNKNOWN);
+            path_states.keep(Instant::from_micros(port.into()), peer, RttEstimator::UNKNOWN);
         }
-        assert_eq!(estimates.0.len(), MAX_KEPT);
-        estimates.handle_interval(Instant::ZERO + KEPT_FOR * 2);
-        assert_eq!(estimates.0.capacity(), 0);
+        assert_eq!(path_states.0.len(), MAX_PATHS);
+        path_states.handle_interval(Instant::ZERO + PATH_TTL * 2);
+        assert_eq!(path_states.0.capacity(), 0);
     }
 }
