@@ -1,7 +1,7 @@
 //! Shared keys: a last-writer-wins map that belongs to the whole cluster.
 //!
 //! These are the handles that applications use. The table and its replication are part of the core,
-//! in `protocol::shared`.
+//! in `protocol::replication::shared`.
 
 mod watch;
 

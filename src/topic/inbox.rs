@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
-use crate::protocol::departures::{COUNT_TTL, RETENTION};
+use crate::protocol::context::departures::{COUNT_TTL, RETENTION};
 use crate::protocol::layer::{Maps, News};
 use crate::protocol::state::{Status, ValueKind};
 use crate::protocol::wire::Departure;

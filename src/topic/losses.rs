@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
-use crate::protocol::departure_gossip::is_refuted;
-use crate::protocol::departures::RETENTION;
+use crate::protocol::context::departures::RETENTION;
 use crate::protocol::layer::Maps;
+use crate::protocol::layer::departure_gossip::is_refuted;
 use crate::protocol::wire::Departure;
 
 /// How long to wait for a departed member's next message, or for word that it left gracefully.

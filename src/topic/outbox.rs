@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::config::Limits;
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::protocol::departures::{COUNT_TTL, RETENTION};
+use crate::protocol::context::departures::{COUNT_TTL, RETENTION};
 use crate::protocol::layer::Maps;
 use crate::protocol::state::Entry;
 use crate::topic::backlog::{self, Backlog};

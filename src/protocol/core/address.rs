@@ -2,12 +2,12 @@
 
 use crate::instant::Instant;
 use crate::member::PeerAddr;
-use crate::protocol::broadcast::Broadcast;
+use crate::protocol::context::output::Output;
 use crate::protocol::core::Core;
 use crate::protocol::detector::Observers;
-use crate::protocol::output::Output;
+use crate::protocol::membership::{maps, view};
+use crate::protocol::replication::broadcast::Broadcast;
 use crate::protocol::state::{Members, OwnMap};
-use crate::protocol::{maps, view};
 
 impl Core {
     /// Whether [`Core::change_address`] is still possible: this node hasn't left, and has never

@@ -10,15 +10,16 @@ use crate::instant::Instant;
 #[cfg(feature = "encryption")]
 use crate::keyring::{Keyring, SecretKeyInfo};
 use crate::member::{Member, MemberState, PeerAddr};
+use crate::protocol::context::incidents::History;
+use crate::protocol::context::output::Output;
 use crate::protocol::core::Core;
-use crate::protocol::incidents::History;
+use crate::protocol::detector::ping::PingId;
 use crate::protocol::join::{Answer, JoinId};
-use crate::protocol::output::Output;
-use crate::protocol::ping::PingId;
+use crate::protocol::membership;
+use crate::protocol::membership::maps;
 use crate::protocol::state::{Map, Members, Record};
 #[cfg(feature = "encryption")]
 use crate::protocol::wire::Seal;
-use crate::protocol::{maps, membership};
 use crate::stats::Stats;
 use crate::value::{RESERVED_PREFIX, Value};
 

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::error::Error;
 use crate::instant::Instant;
+use crate::protocol::context::leave_progress::LeaveProgress;
+use crate::protocol::context::output::Output;
 use crate::protocol::core::Core;
 use crate::protocol::layer::{Layer, Maps};
-use crate::protocol::leave_progress::LeaveProgress;
-use crate::protocol::output::Output;
 
 impl Core {
     /// Adds the layer that `create` returns, unless the node already has one of this type.

@@ -6,11 +6,11 @@ use log::Level;
 
 use crate::error::Error;
 use crate::instant::Instant;
+use crate::protocol::context::output::Output;
 use crate::protocol::core::Core;
 use crate::protocol::join::SavedTable;
-use crate::protocol::output::Output;
+use crate::protocol::replication::shared::{self, Downtime};
 use crate::protocol::saving::{ENCRYPTION_REQUIRED, LostFiles, PEERS, Save, Saved, Saver, damaged};
-use crate::protocol::shared::{self, Downtime};
 
 impl Core {
     /// Loads what the previous run has saved, if this node has a data directory. Call this before

@@ -2,9 +2,9 @@
 
 use crate::error::Error;
 use crate::instant::Instant;
+use crate::protocol::context::output::Output;
 use crate::protocol::core::Core;
-use crate::protocol::output::Output;
-use crate::protocol::shared::{self, SharedChange};
+use crate::protocol::replication::shared::{self, SharedChange};
 use crate::protocol::state::Table;
 
 impl Core {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::member::PeerAddr;
+use crate::protocol::congestion::PathState;
 use crate::protocol::context::Context;
-use crate::protocol::path::PathState;
 use crate::protocol::state::insert_sorted;
 
 /// A long round trip counts for this many intervals, because it may date from a spell of

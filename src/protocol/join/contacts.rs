@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::PeerAddr;
-use crate::protocol::anti_entropy;
 use crate::protocol::context::Context;
 use crate::protocol::path::Path;
+use crate::protocol::replication::anti_entropy;
 use crate::protocol::state::Members;
 use crate::protocol::wire::seed_hash;
 use crate::value::SEED_KEY;

@@ -4,9 +4,9 @@
 //! `readiness` has the rules for when a node is ready, and when it may start a cluster.
 
 mod contacts;
-mod progress;
 mod remembered;
 mod seed;
+mod progress;
 mod borrowed_seeds;
 
 use std::collections::BTreeSet;
@@ -20,12 +20,12 @@ use crate::config::{Config, seed_with_port};
 use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::{MemberState, ParsePeerAddrError, PeerAddr};
-use crate::protocol::anti_entropy::agrees_on_members;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
+use crate::protocol::membership::view;
 use crate::protocol::readiness::{self, Facts, Heard, Readiness, Role, Waited};
+use crate::protocol::replication::anti_entropy::agrees_on_members;
 use crate::protocol::state::{Members, Peer};
-use crate::protocol::view;
 use crate::protocol::wire::{Header, Heartbeat, Retry};
 use crate::stats::Refusal;
 

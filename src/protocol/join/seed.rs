@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
+use crate::protocol::context::output::Output;
 use crate::protocol::join::contacts::{ANYONE, Contacts};
-use crate::protocol::output::Output;
 use crate::protocol::state::Members;
 use crate::protocol::wire::seed_hash;
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
+use crate::protocol::membership::view;
 use crate::protocol::state::{Members, Record};
-use crate::protocol::view;
 
 /// A member that started within this many intervals can't have been gone for long. Believing it
 /// avoids a flood of probes when a whole cluster starts, or when everyone hears of one newcomer.

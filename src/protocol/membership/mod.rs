@@ -1,18 +1,23 @@
-//! Membership: how member records change the state of each peer.
+//! Membership: how member records change the state of each peer, with SWIM's incarnations and
+//! refutations (Das, Gupta, Motivala 2002, section 4.2).
+//!
+//! `maps` keeps each member's map up to date, and `view` decides what the application sees.
 
+pub(super) mod view;
+pub(super) mod maps;
+pub(super) mod ring;
 pub(super) mod hearsay;
-mod names;
 mod refutation;
+mod names;
 
 use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
-use crate::protocol::maps::{change_member, is_short_of_memory};
+use crate::protocol::membership::maps::{change_member, is_short_of_memory};
 use crate::protocol::path::Sender;
 use crate::protocol::state::{Members, Record, Status};
-use crate::protocol::view;
 use crate::stats::Refusal;
 
 pub(super) use names::{NameConflicts, yield_name};

@@ -5,10 +5,10 @@
 //! to it, and once it is full, a new snapshot replaces it. `files` does the reading and writing,
 //! and `log` defines the bytes.
 
+mod log;
+mod files;
 #[cfg(test)]
 mod crashes;
-mod files;
-mod log;
 
 use std::io;
 use std::path::PathBuf;
@@ -21,8 +21,8 @@ use crate::instant::Instant;
 use crate::protocol::clock::Limiter;
 use crate::protocol::clock::YEAR_2020_MS;
 use crate::protocol::context::Context;
-use crate::protocol::output::Output;
-use crate::protocol::shared::{self, Downtime};
+use crate::protocol::context::output::Output;
+use crate::protocol::replication::shared::{self, Downtime};
 use crate::protocol::state::{Entry, SortedMap, Table, TableSnapshot};
 use crate::protocol::wire::{SharedItems, encode_table};
 use crate::stats::{Refusal, Stats};

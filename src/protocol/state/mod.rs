@@ -4,21 +4,21 @@
 //! which they apply [`Delta`]s. [`Progress`] decides what one copy can get from another.
 
 mod contact;
-mod entry;
 mod keys;
+mod sorted;
+mod transient;
+mod entry;
 mod awaited;
 mod map;
-mod peer;
-mod members;
-mod own;
 mod progress;
+mod own;
 mod record;
 mod replica;
+mod peer;
+mod members;
 mod shared_record;
-mod sorted;
-mod table;
 mod tombstones;
-mod transient;
+mod table;
 
 pub use awaited::Awaited;
 pub(crate) use awaited::{AwaitedValues, ValueKind};

@@ -3,19 +3,19 @@
 //! Decoding borrows from the datagram and allocates nothing, apart from the lists in a query. An
 //! invalid datagram leads to a [`Refusal`](crate::stats::Refusal), never to a panic.
 
-mod deltas;
 mod envelope;
-mod header;
 #[cfg(feature = "encryption")]
 mod cipher;
 #[cfg(not(feature = "encryption"))]
 #[path = "no_cipher.rs"]
 mod cipher;
-mod message;
-mod pack;
 mod records;
+mod deltas;
+mod pack;
 mod seal;
+mod header;
 mod shared;
+mod message;
 
 #[cfg(feature = "sim")]
 pub use crate::msgpack::Malformed;

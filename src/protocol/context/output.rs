@@ -1,0 +1,162 @@
+//! The results of a call into the core.
+
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::Level;
+
+use crate::event::Event;
+use crate::protocol::wire::{HEAD_BYTES, NO_KEY, SEALED_ENVELOPE_BYTES, Seal};
+
+/// Datagrams to send, events to publish, hostnames to resolve and messages to log. Reuse an
+/// `Output` across calls to avoid reallocating its buffers.
+#[derive(Debug, Default)]
+pub struct Output {
+    bytes: Vec<u8>,
+    sealed: Vec<u8>,
+    datagrams: Vec<Outgoing>,
+    /// The events, in the order in which they happened.
+    pub events: Vec<Event>,
+    /// Seeds to resolve, as `HOST:PORT`. Pass the results to
+    /// [`Core::seed_resolved`](crate::protocol::Core::seed_resolved).
+    pub resolve: Vec<String>,
+    /// Whether something has happened that a caller may be waiting for, but that has no event, such
+    /// as the end of a join or the answer to a ping.
+    pub has_progress: bool,
+    /// Log messages. Write them with no lock held, because a logger can run arbitrary code.
+    pub log: Vec<LogLine>,
+}
+
+/// A datagram in one of the buffers.
+#[derive(Debug)]
+struct Outgoing {
+    to: SocketAddr,
+    range: Range<usize>,
+    form: Form,
+}
+
+#[derive(Debug)]
+enum Form {
+    /// Ready to send, in `bytes`.
+    Plain,
+    /// Plaintext in `bytes`, to be encrypted with this seal before it is sent.
+    Unsealed(Arc<Seal>),
+    /// Encrypted and ready to send, in `sealed`.
+    Sealed,
+}
+
+/// A log message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogLine {
+    /// The level.
+    pub level: Level,
+    /// The text.
+    pub text: String,
+}
+
+impl Output {
+    /// Creates an empty output.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// The datagrams to send, with their destinations. Datagrams that need encryption are omitted
+    /// until they are [sealed](Output::seal).
+    pub fn datagrams(&self) -> impl Iterator<Item = (SocketAddr, &[u8])> {
+        self.datagrams.iter().filter_map(|datagram| {
+            let bytes = match datagram.form {
+                Form::Plain => &self.bytes,
+                Form::Sealed => &self.sealed,
+                Form::Unsealed(_) => return None,
+            };
+            Some((datagram.to, &bytes[datagram.range.clone()]))
+        })
+    }
+
+    /// Encrypts the datagrams that need it. `fill` must provide a unique 24-byte nonce for each,
+    /// such as random bytes from the OS. Call this with no lock held.
+    ///
+    /// # Errors
+    /// Returns the first error from `fill`. The remaining datagrams are then left out of
+    /// [`Output::datagrams`].
+    #[cfg_attr(not(feature = "encryption"), allow(dead_code))]
+    pub fn seal<E>(
+        &mut self,
+        mut fill: impl FnMut(&mut [u8; 24]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        for datagram in &mut self.datagrams {
+            if let Form::Unsealed(seal) = &datagram.form {
+                let mut nonce = [0; 24];
+                fill(&mut nonce)?;
+                let start = self.sealed.len();
+                seal.seal(&self.bytes[datagram.range.clone()], &nonce, &mut self.sealed);
+                datagram.range = start..self.sealed.len();
+                datagram.form = Form::Sealed;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes everything, but keeps the buffers.
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.sealed.clear();
+        self.datagrams.clear();
+        self.events.clear();
+        self.resolve.clear();
+        self.has_progress = false;
+        self.log.clear();
+    }
+
+    /// Whether there is nothing to do.
+    #[cfg(feature = "sim")]
+    pub fn is_empty(&self) -> bool {
+        self.datagrams.is_empty()
+            && self.events.is_empty()
+            && self.resolve.is_empty()
+            && self.log.is_empty()
+    }
+
+    /// Adds the datagram that `write` appends. It is encrypted later if `seal` has a key. Returns
+    /// its final size.
+    pub(crate) fn datagram(
+        &mut self,
+        to: SocketAddr,
+        seal: &Arc<Seal>,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> usize {
+        let start = self.bytes.len();
+        write(&mut self.bytes);
+        let range = start..self.bytes.len();
+        let mut size = range.len();
+        let mut form = Form::Plain;
+        if seal.key_id() != NO_KEY {
+            // `write` has already written the head of the envelope.
+            size += SEALED_ENVELOPE_BYTES - HEAD_BYTES;
+            form = Form::Unsealed(seal.clone());
+        }
+        self.datagrams.push(Outgoing { to, range, form });
+        size
+    }
+
+    pub(crate) fn discard_last_datagram(&mut self) {
+        if let Some(last) = self.datagrams.pop() {
+            self.bytes.truncate(last.range.start);
+        }
+    }
+
+    /// Reports that this node was paused.
+    pub(crate) fn paused(&mut self, duration: Duration) {
+        self.events.push(Event::Paused { duration });
+        let text = format!(
+            "this node was paused for {duration:.1?}; peers may have reported it as failed"
+        );
+        self.log(Level::Warn, text);
+    }
+
+    pub(crate) fn log(&mut self, level: Level, text: String) {
+        self.log.push(LogLine { level, text });
+    }
+}

@@ -1,0 +1,16 @@
+//! Shared keys: one last-writer-wins table, of which every node has a copy.
+//!
+//! `writes` changes the table, merges other members' records into it, and expires them. Each
+//! change spreads as a rumor. `repair` fetches what the rumors have missed or couldn't carry, and
+//! `receipts` finds out whether a peer has everything that this node has.
+
+mod receipts;
+mod writes;
+mod pull;
+mod announcements;
+mod repair;
+
+pub(crate) use receipts::{Receipts, not_replicated};
+pub(crate) use repair::Repair;
+pub use writes::SharedChange;
+pub(crate) use writes::{Downtime, expire, guess_ttls, restore, write};

@@ -1,0 +1,271 @@
+//! Finds out whether another member has this node's shared keys.
+//!
+//! A peer sends a receipt whenever it has fetched everything in this node's table. A writer that
+//! waits, or a node that is about to leave, asks for that with a handover. A writer only asks about
+//! the changes since its first unconfirmed write, which stays cheap in a large and busy table.
+
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::instant::Instant;
+use crate::member::{MemberState, PeerAddr};
+use crate::protocol::context::{Context, Notice};
+use crate::protocol::path::{Path, Sender};
+use crate::protocol::state::Members;
+use crate::protocol::wire::{Handover, Message, Receipt};
+use crate::value::Key;
+
+/// How often the last member looks for a successor before it leaves.
+const SEARCH_PERIOD: Duration = Duration::from_millis(100);
+
+/// Tracks how much of the table is safe with a peer. The numbers count the table's changes.
+#[derive(Debug, Default)]
+pub(crate) struct Receipts {
+    /// This node's latest write.
+    written: Option<(u64, Key)>,
+    /// Peers have had all of this node's own writes up to this change.
+    replicated: u64,
+    /// The latest change that somebody has waited for.
+    awaited: u64,
+    /// The last peer that was known to have the table, as the hash of its generation and its
+    /// address.
+    holder: Option<Path>,
+    /// The peer that got the last handover.
+    asked: Option<PeerAddr>,
+    attempts: u32,
+    next_attempt: Instant,
+    leaving: Option<Leaving>,
+}
+
+/// The state of a node that is about to leave. Earlier receipts don't count then, because their
+/// senders may be gone.
+#[derive(Debug, Default)]
+struct Leaving {
+    /// A peer that stays has all changes up to this one.
+    handed_over: u64,
+    /// The peers that have everything, but are leaving too.
+    others: Vec<PeerAddr>,
+}
+
+impl Receipts {
+    /// Notes that the changes after `since`, up to `change`, are this node's own.
+    pub(crate) fn note_write(&mut self, since: u64, change: u64, key: Key) {
+        if !self.has_unconfirmed_write() {
+            self.replicated = since;
+        }
+        self.written = Some((change, key));
+        if let Some(leaving) = &mut self.leaving {
+            leaving.others.clear();
+            self.awaited = change;
+        }
+    }
+
+    /// Starts asking peers for a receipt that covers this change.
+    pub(crate) fn request(&mut self, change: u64) {
+        self.awaited = self.awaited.max(change);
+    }
+
+    /// Whether a peer has had this change, or there is nobody who could.
+    pub(crate) fn is_replicated(&self, members: &Members, change: u64) -> bool {
+        let is_alone =
+            members.alive().is_empty() && members.in_state(MemberState::Failed).is_empty();
+        is_alone || self.replicated >= change
+    }
+
+    /// Tells a peer that this node has its changes after `since`, up to `changes`.
+    pub(crate) fn send(&mut self, cx: &mut Context, path: &Path, since: u64, changes: u64) {
+        self.holder = self.holder.or(Some(*path));
+        let is_leaving = self.leaving.is_some();
+        cx.send(path, &Message::Receipt(Receipt { since, changes, is_leaving }));
+    }
+
+    /// A heartbeat with this node's sum is as good as a receipt.
+    pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, sender: &Sender, table_sum: u64) {
+        if table_sum == cx.table.sum() {
+            self.confirm(cx, sender, 0, cx.table.changes());
+        }
+    }
+
+    pub(crate) fn handle_receipt(&mut self, cx: &mut Context, sender: &Sender, receipt: Receipt) {
+        let Receipt { since, changes, is_leaving } = receipt;
+        if sender.is_stranger || since > self.replicated || changes > cx.table.changes() {
+            return;
+        }
+        self.confirm(cx, sender, since, changes);
+        if since == 0
+            && let Some(leaving) = &mut self.leaving
+        {
+            if !is_leaving {
+                leaving.handed_over = leaving.handed_over.max(changes);
+            } else if changes >= self.awaited && !leaving.others.contains(&sender.peer) {
+                leaving.others.push(sender.peer);
+            }
+        }
+        if self.asked == Some(sender.peer) {
+            self.start_over();
+        }
+    }
+
+    /// Gives a peer more time while it is working on the handover.
+    pub(crate) fn handle_pull(&mut self, cx: &Context, peer: PeerAddr) {
+        // Its pulls may belong to a long comparison that the handover is queued behind, so a second
+        // peer gets a chance regardless.
+        if self.asked == Some(peer) && self.attempts > 1 {
+            self.next_attempt =
+                self.next_attempt.max(cx.now + cx.path_state(peer).timeout(Duration::ZERO, 0) * 4);
+        }
+    }
+
+    pub(crate) fn next_deadline(&self, members: &Members) -> Option<Instant> {
+        let has_work = self.has_candidates(members) || self.leaving.is_some();
+        (self.is_waiting() && has_work).then_some(self.next_attempt)
+    }
+
+    /// In a rolling restart, a seed may be back already without this node having found it yet.
+    pub(crate) fn look_for_successor(&mut self, cx: &mut Context) {
+        let is_due = self.next_deadline(&cx.members).is_some_and(|due| due <= cx.now);
+        if is_due && !self.has_candidates(&cx.members) {
+            self.next_attempt = cx.now + SEARCH_PERIOD;
+            cx.notify(Notice::NeedsSuccessor);
+        }
+    }
+
+    /// Sends a handover if one is due. The first goes to `neighbor`, which probably has the changes
+    /// already.
+    pub(crate) fn flush(
+        &mut self,
+        cx: &mut Context,
+        neighbor: impl Fn(&Context) -> Option<PeerAddr>,
+    ) {
+        if !self.is_waiting() {
+            return self.start_over();
+        }
+        if cx.now < self.next_attempt {
+            return;
+        }
+        let candidates: Vec<PeerAddr> = self.candidates(&cx.members).collect();
+        let neighbor = neighbor(cx).filter(|peer| self.attempts == 0 && candidates.contains(peer));
+        let Some(peer) = neighbor.or_else(|| cx.rng.choice(candidates)) else { return };
+        let since = if self.has_unconfirmed_write() { self.replicated } else { 0 };
+        let handover = Handover { since, changes: cx.table.changes(), table_sum: cx.table.sum() };
+        cx.send(&cx.path_to(peer), &Message::Handover(handover));
+        self.asked = Some(peer);
+        self.attempts = self.attempts.saturating_add(1);
+        self.next_attempt = cx.now + cx.path_state(peer).timeout(Duration::ZERO, self.attempts);
+    }
+
+    /// Starts handing over the table, which has had this many changes.
+    pub(crate) fn begin_leaving(&mut self, changes: u64) {
+        self.leaving.get_or_insert_default();
+        self.awaited = changes;
+        self.start_over();
+    }
+
+    /// Whether the table is safe with a peer that stays, or waiting any longer is pointless.
+    pub(crate) fn is_ready_to_leave(&self, cx: &Context, waited: Duration) -> bool {
+        if !self.is_waiting() {
+            return true;
+        }
+        // Peers that fail in the middle of a handover may be back in a moment.
+        let is_interrupted = cx.members.alive().is_empty()
+            && !cx.members.in_state(MemberState::Failed).is_empty()
+            && cx.leave_progress.as_ref().is_some_and(|it| it.continues(cx.now, Duration::ZERO));
+        if is_interrupted || self.has_candidates(&cx.members) {
+            return false;
+        }
+        let successor_wait = (cx.config.interval * 2).max(Duration::from_secs(1));
+        cx.members.is_empty() || waited >= successor_wait
+    }
+
+    /// Returns an error if there are peers, but shared keys could be lost with this node.
+    pub(crate) fn check_handover(&self, cx: &Context) -> Result<(), Error> {
+        if let Some((change, key)) = &self.written
+            && !self.is_replicated(&cx.members, *change)
+        {
+            return Err(not_replicated(&cx.members, key));
+        }
+        let is_running = |holder: Path| {
+            let peer = PeerAddr::from(holder.to);
+            cx.members.is_alive(peer) && cx.path_to(peer).receiver == holder.receiver
+        };
+        let is_unfinished =
+            cx.has_joined() && self.is_waiting() && self.has_candidates(&cx.members);
+        if is_unfinished
+            && !self.holder.is_some_and(is_running)
+            && let Some(key) = cx.table.rows().first_key()
+        {
+            return Err(not_replicated(&cx.members, key));
+        }
+        Ok(())
+    }
+
+    /// Whether a receipt is still needed.
+    pub(crate) fn is_waiting(&self) -> bool {
+        let confirmed = self.leaving.as_ref().map_or(self.replicated, |it| it.handed_over);
+        confirmed < self.awaited
+    }
+
+    fn has_unconfirmed_write(&self) -> bool {
+        self.written.as_ref().is_some_and(|(change, _)| *change > self.replicated)
+    }
+
+    fn has_candidates(&self, members: &Members) -> bool {
+        self.candidates(members).next().is_some()
+    }
+
+    fn confirm(&mut self, cx: &mut Context, sender: &Sender, since: u64, changes: u64) {
+        if since == 0 {
+            self.holder = Some(cx.path_to(sender.peer));
+        }
+        if changes > self.replicated {
+            self.replicated = changes;
+            cx.out.has_progress = true;
+        }
+    }
+
+    fn start_over(&mut self) {
+        self.asked = None;
+        self.attempts = 0;
+        self.next_attempt = Instant::ZERO;
+    }
+
+    /// The peers that could send the receipt.
+    fn candidates(&self, members: &Members) -> impl Iterator<Item = PeerAddr> {
+        let leaving = self.leaving.as_ref().map_or(&[][..], |leaving| &leaving.others);
+        members.alive().iter().copied().filter(|peer| !leaving.contains(peer))
+    }
+}
+
+/// The error for a key that no peer has confirmed.
+pub(crate) fn not_replicated(members: &Members, key: &str) -> Error {
+    let failed = members.in_state(MemberState::Failed).last();
+    let failed = failed.filter(|_| members.alive().is_empty());
+    Error::NotReplicated {
+        key: key.to_owned(),
+        failed_peer: failed.map(|peer| members.name(*peer).to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::context::leave_progress::LeaveProgress;
+    use crate::protocol::membership;
+
+    #[test]
+    fn handover_that_was_making_progress_outlasts_a_short_outage() {
+        let cx = &mut Context::with_peers(1);
+        let began = cx.now;
+        let mut receipts = Receipts::default();
+        receipts.begin_leaving(1);
+        let mut leave_progress = LeaveProgress::new(began, &cx.table, cx.members.own().map());
+        leave_progress.step(began + Duration::from_secs(10));
+        cx.leave_progress = Some(leave_progress);
+        membership::report(cx, cx.members.alive()[0], MemberState::Failed, None);
+        let gives_up = [15, 21].map(Duration::from_secs).map(|waited| {
+            cx.now = began + waited;
+            receipts.is_ready_to_leave(cx, waited)
+        });
+        assert_eq!(gives_up, [false, true]);
+    }
+}

@@ -1,0 +1,333 @@
+//! Writes to the table, merges other members' writes into it, and expires them.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use log::Level;
+
+use crate::error::Error;
+use crate::instant::Instant;
+use crate::member::PeerAddr;
+use crate::protocol::clock::Limiter;
+use crate::protocol::context::{Context, Notice, ROUTINE_WITHIN, Urgency};
+use crate::protocol::membership::maps;
+use crate::protocol::state::{KEPT_DELETIONS, Keep, MAX_RANKED, SharedRecord, Stamp};
+use crate::protocol::wire::{SharedContent, SharedItem};
+use crate::stats::Refusal;
+use crate::value::{Key, Value};
+
+/// For how many seconds the deletion of an unknown key waits for a value to turn up: ten days.
+/// The key has probably just expired, so this tombstone doesn't count as a permanent deletion.
+const KEEP_UNKNOWN: u64 = 10 * 24 * 3600;
+/// Dropping a deletion that is fewer seconds old than this gets a warning: ten days.
+const RECENT_DELETION: u64 = 10 * 24 * 3600;
+/// Even in a full table, a new tombstone gets this many intervals to reach the other members.
+const SPREADING_INTERVALS: u32 = 60;
+/// With this many tombstones of one kind, deletions are rejected until some have spread.
+const CROWDED_TOMBSTONES: usize = 2 * MAX_RANKED;
+/// With this many, new tombstones get no time to spread.
+const MOST_TOMBSTONES: usize = CROWDED_TOMBSTONES + MAX_RANKED / 2;
+/// Wall clocks that differ by more seconds than this get a warning.
+const MAX_SKEW: u64 = 600;
+/// Timestamps that are further ahead (about 285 years) are refused, so that there is always room
+/// for a later one.
+const MAX_MICROS_AHEAD: u64 = 1 << 53;
+
+/// A change that the application has asked for.
+#[derive(Debug)]
+pub struct SharedChange {
+    /// The shared key.
+    pub key: Key,
+    /// The new value, or `None` to delete the key.
+    pub value: Option<Value>,
+    /// The value's TTL, if it has one.
+    pub ttl: Option<Duration>,
+}
+
+/// What the wall clock says about the time for which this host was off.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Downtime {
+    /// The restored TTLs already account for this much.
+    Counted(Duration),
+    /// The clock is plainly wrong.
+    Unknown,
+    /// A step of the clock has revealed this much more.
+    Missed(Duration),
+}
+
+/// Writes changes to distinct keys. If any exceeds a limit, nothing is changed. `wall_clock` is in
+/// microseconds since 1970.
+pub(crate) fn write(
+    cx: &mut Context,
+    changes: &[SharedChange],
+    wall_clock: u64,
+) -> Result<(), Error> {
+    expire(cx);
+    let limits = cx.config.limits;
+    let writer = cx.members.name(cx.me()).to_string();
+    let before = cx.table.size();
+    let mut after = before;
+    let mut records = Vec::with_capacity(changes.len());
+    for change in changes {
+        let len = change.value.as_ref().map_or(0, |value| value.as_msgpack().len());
+        // Whatever another member has stored can be deleted.
+        let deletes_known_key = change.value.is_none() && cx.table.get(&change.key).is_some();
+        if !deletes_known_key {
+            maps::check_entry(&limits, &change.key, len)?;
+        }
+        let record = new_record(cx, change, &writer, wall_clock);
+        if record.is_tombstone() && cx.table.rivals_of(&record) >= CROWDED_TOMBSTONES {
+            return Err(Error::Overloaded { retry_after: cx.config.interval });
+        }
+        cx.table.count_replacement(&mut after, &change.key, &record);
+        records.push(record);
+    }
+    // Concurrent writers can exceed the quota together. The table may then change, but not grow.
+    let most_keys = limits.shared_keys().max(before.keys);
+    let most_bytes = (limits.map_bytes / 4).min(limits.total_bytes).max(before.bytes);
+    if after.keys > most_keys || after.bytes > most_bytes {
+        return Err(Error::SharedKeysFull { keys: before.keys, bytes: before.bytes });
+    }
+    for (SharedChange { key, .. }, record) in changes.iter().zip(records) {
+        store_news(cx, key, record, cx.me());
+    }
+    Ok(())
+}
+
+/// Creates a record that supersedes the one in the table.
+fn new_record(cx: &Context, change: &SharedChange, writer: &str, wall_clock: u64) -> SharedRecord {
+    let old = cx.table.get(&change.key);
+    let time = time_after(old.map(SharedRecord::stamp).unwrap_or_default(), wall_clock);
+    let value = change.value.as_ref().filter(|_| change.ttl != Some(Duration::ZERO));
+    let hidden = old.map(|old| keep_for(cx, old));
+    let (keep, ttl) = match (value, change.ttl) {
+        (Some(_), None) => (Keep::default(), None),
+        (Some(_), Some(ttl)) => {
+            // Once this value has expired, its tombstone must still hide whatever it has replaced.
+            let hidden = hidden.unwrap_or_default();
+            (Keep { seconds: whole_seconds(ttl).max(hidden.seconds), ..hidden }, Some(ttl))
+        }
+        (None, _) => {
+            let keep = hidden.unwrap_or(Keep { seconds: KEEP_UNKNOWN, ..Keep::default() });
+            (keep, Some(tombstone_ttl(cx, keep)))
+        }
+    };
+    let stamp = Stamp { writer, keep: keep.encode(), ..time };
+    let encoded = stamp.encode(value.map(Value::as_msgpack));
+    SharedRecord::new(&change.key, &encoded, ttl.map(|ttl| cx.now + ttl))
+}
+
+/// The timestamp and lead for a write that follows `old`.
+fn time_after(old: Stamp<'_>, wall_clock: u64) -> Stamp<'static> {
+    let mut written = wall_clock.max(old.written().saturating_add(1));
+    let mut timestamp = old.timestamp.max(written);
+    if written - wall_clock > MAX_SKEW * 1_000_000 {
+        // One of the two clocks is wrong. Everyone who replaces `old` picks the same timestamp, so
+        // that their own clocks decide among them.
+        written = wall_clock;
+        timestamp = old.timestamp.saturating_add(1);
+    }
+    Stamp { timestamp, lead: timestamp - written, ..Stamp::default() }
+}
+
+/// How long it takes to hide this record, and whatever it hides in turn.
+fn keep_for(cx: &Context, old: &SharedRecord) -> Keep {
+    let ttl = old.ttl(cx.now).unwrap_or_default();
+    let seconds = if old.is_tombstone() {
+        whole_seconds(ttl.saturating_sub(spreading_time(cx)))
+    } else {
+        whole_seconds(ttl).max(old.keep().seconds)
+    };
+    Keep { seconds, is_permanent: old.is_permanent(), guess: None }
+}
+
+fn whole_seconds(time: Duration) -> u64 {
+    time.saturating_add(Duration::from_nanos(999_999_999)).as_secs()
+}
+
+/// Merges an item that a peer encoded `age` ago, and returns whether that has changed the table. If
+/// there is a `source`, the change is passed on to the other neighbors.
+pub(super) fn merge(
+    cx: &mut Context,
+    item: &SharedItem<'_>,
+    age: Duration,
+    source: Option<PeerAddr>,
+) -> Result<bool, Refusal> {
+    if is_too_far_ahead(item, cx.adjusted_wall_micros()) {
+        return Err(Refusal::FarFuture);
+    }
+    restore(cx, item, age, source)
+}
+
+fn is_too_far_ahead(item: &SharedItem<'_>, wall_clock: u64) -> bool {
+    item.timestamp.saturating_sub(wall_clock) >= MAX_MICROS_AHEAD
+}
+
+/// Like [`merge`], for an item that this node has accepted before, perhaps with another clock.
+pub(crate) fn restore(
+    cx: &mut Context,
+    item: &SharedItem<'_>,
+    age: Duration,
+    source: Option<PeerAddr>,
+) -> Result<bool, Refusal> {
+    let SharedContent::Record(encoded, ttl) = item.content else { return Ok(false) };
+    if cx.table.get(item.key).is_some_and(|old| item.is(old)) {
+        // Most changes arrive twice.
+        return Ok(false);
+    }
+    let key = Key::from(item.key);
+    let deadline = ttl.map(|ttl| cx.now + ttl.saturating_sub(age));
+    let mut record = SharedRecord::new(&key, encoded, deadline);
+    if is_too_far_ahead(item, cx.adjusted_wall_micros()) {
+        // Peers would refuse it, along with every write that this node based on it.
+        record = record.backdated(&key);
+    }
+    if !cx.table.is_news(cx.now, &key, &record) {
+        return Ok(false);
+    }
+    if let Some(old) = cx.table.get(&key) {
+        record = covering(record, &key, old);
+    }
+    // Only memory limits what a node accepts. A key outlives its writer, so a value beyond one of
+    // the other limits would keep this node from joining for good.
+    let mut size = cx.table.size();
+    cx.table.count_replacement(&mut size, &key, &record);
+    if size.bytes > cx.config.limits.total_bytes {
+        return Err(Refusal::MemoryFull);
+    }
+    warn_if_ahead(cx, &key, &record);
+    match source {
+        Some(source) => store_news(cx, &key, record, source),
+        None => store(cx, &key, record),
+    }
+    Ok(true)
+}
+
+/// Stores a record that peers other than `source` may not have yet.
+fn store_news(cx: &mut Context, key: &Key, record: SharedRecord, source: PeerAddr) {
+    let age = |old: &SharedRecord| record.stamp().written().saturating_sub(old.stamp().written());
+    let is_recent = |old: &SharedRecord| Duration::from_micros(age(old)) < ROUTINE_WITHIN;
+    let has_ttl = record.deadline().is_some() && !record.is_tombstone();
+    let is_renewal = has_ttl && cx.table.get(key).is_some_and(is_recent);
+    let urgency = if is_renewal { Urgency::Routine } else { Urgency::Awaited };
+    store(cx, key, record);
+    cx.notify(Notice::SharedChanged { key: key.clone(), source, urgency });
+}
+
+/// Makes a record last as long as the one that it replaces, which its writer may not have seen.
+fn covering(mut record: SharedRecord, key: &str, old: &SharedRecord) -> SharedRecord {
+    if record.is_tombstone() {
+        record.set_deadline(record.deadline().max(old.deadline()));
+    }
+    if old.is_permanent() && !record.is_permanent() {
+        record = record.with_keep(key, Keep { is_permanent: true, ..record.keep() });
+    }
+    record
+}
+
+/// Marks the TTLs of the values up to `last_change` as guesses.
+///
+/// Only the wall clock can tell for how long a host was off, and it may be wrong. So a guessed copy
+/// and its tombstone rank below the copies of members that kept running, which then replace them.
+/// Guesses rank by the time that was left when they were made, so a later one can only win if its
+/// deadline is later too.
+pub(crate) fn guess_ttls(cx: &mut Context, last_change: u64, downtime: Downtime) {
+    // A guess without a clock only beats the guess that nothing is left, and a correction replaces
+    // it.
+    const WITHOUT_CLOCK: u64 = 1;
+    for (key, row) in cx.table.rows().clone().iter() {
+        let Some(mut ttl) = row.record.ttl(cx.now) else { continue };
+        if row.change > last_change || row.record.is_tombstone() {
+            continue;
+        }
+        let mut keep = row.record.keep();
+        let left = match downtime {
+            Downtime::Counted(time) => {
+                keep.seconds = keep.seconds.saturating_sub(time.as_secs());
+                whole_seconds(ttl)
+            }
+            Downtime::Unknown => whole_seconds(ttl).min(WITHOUT_CLOCK),
+            Downtime::Missed(time) => {
+                ttl = ttl.saturating_sub(time);
+                whole_seconds(ttl).max(WITHOUT_CLOCK)
+            }
+        };
+        keep.guess = Some(NonZeroU32::MIN.saturating_add(left.try_into().unwrap_or(u32::MAX)));
+        let mut guessed = row.record.with_keep(key, keep);
+        guessed.set_deadline(Some(cx.now + ttl));
+        store(cx, key, guessed);
+    }
+    expire(cx);
+}
+
+/// Replaces expired values with tombstones, and drops those that are no longer needed. Every member
+/// does so by itself, so this causes no rumors.
+pub(crate) fn expire(cx: &mut Context) {
+    while let Some((key, record)) = cx.table.next_due(cx.now) {
+        if !record.is_tombstone() {
+            let deadline = cx.now + tombstone_ttl(cx, record.keep());
+            store(cx, &key, record.to_tombstone(&key, Some(deadline)));
+        } else if let Some(dropped) = cx.table.settle(&key) {
+            warn_if_needed(cx, &dropped);
+        }
+    }
+}
+
+fn store(cx: &mut Context, key: &Key, mut record: SharedRecord) {
+    if record.is_tombstone() && cx.table.rivals_of(&record) >= MOST_TOMBSTONES {
+        record.set_deadline(None);
+    }
+    if let Some(dropped) = cx.table.insert(key, record) {
+        warn_if_needed(cx, &dropped);
+    }
+    if let Some(excess) = cx.table.cut_short_excess(cx.now + spreading_time(cx)) {
+        warn_if_needed(cx, &excess);
+    }
+    cx.note_shared_change(key);
+}
+
+fn spreading_time(cx: &Context) -> Duration {
+    cx.config.interval.max(Duration::from_secs(1)) * SPREADING_INTERVALS
+}
+
+/// The time for which a new tombstone stays, even if it isn't among the newest.
+fn tombstone_ttl(cx: &Context, keep: Keep) -> Duration {
+    spreading_time(cx).saturating_add(Duration::from_secs(keep.seconds))
+}
+
+/// Warns if a tombstone that has to go is recent, and may still hide something.
+fn warn_if_needed(cx: &mut Context, tombstone: &SharedRecord) {
+    let (limit, keys, advice) = if tombstone.is_permanent() {
+        (KEPT_DELETIONS, "without a TTL", "give short-lived keys a TTL")
+    } else if tombstone.ttl(cx.now) > Some(spreading_time(cx)) {
+        (MAX_RANKED, "with a TTL", "use shorter TTLs")
+    } else {
+        return;
+    };
+    let age = cx.adjusted_wall_micros().saturating_sub(tombstone.stamp().written()) / 1_000_000;
+    if age < RECENT_DELETION && allows_once_an_hour(&mut cx.table.tombstone_warnings, cx.now) {
+        let text = format!(
+            "more than {limit} different shared keys {keys} were deleted within ten days, so the \
+             oldest deletions are being forgotten, and a member that has been away since then \
+             could bring those keys back; {advice}"
+        );
+        cx.out.log(Level::Warn, text);
+    }
+}
+
+fn allows_once_an_hour(limiter: &mut Limiter, now: Instant) -> bool {
+    limiter.allows(now, Duration::from_secs(3600), 1)
+}
+
+fn warn_if_ahead(cx: &mut Context, key: &str, record: &SharedRecord) {
+    let stamp = record.stamp();
+    let seconds = stamp.written().saturating_sub(cx.adjusted_wall_micros()) / 1_000_000;
+    if seconds > MAX_SKEW && cx.table.timestamp_warnings.allows_once_a_minute(cx.now) {
+        let writer = stamp.writer;
+        let text = format!(
+            "the shared key {key:?} was written {seconds} s in the future, so that write wins over \
+             concurrent ones even if they are later; check the clocks of this host and of {writer}"
+        );
+        cx.out.log(Level::Warn, text);
+    }
+}
