@@ -10,6 +10,7 @@
 //! busy watch n=1000,keys=20          # a watch whose queue has overflowed once
 //! busy readers owners=3 owners=1     # `set` and heartbeats while four threads call `find("")`
 //! busy targets crash loss            # failures, large joins and bad networks, against limits
+//! busy scale 2000                    # one very large cluster
 //! ```
 //!
 //! `readers` also takes `entries`, `readers`, `interval` and `for`, and one of `watch`, `state`,
@@ -50,6 +51,7 @@ mod cluster;
 mod links;
 mod outage;
 mod readers;
+mod scale;
 mod targets;
 mod writes;
 
@@ -123,9 +125,15 @@ fn main() -> ExitCode {
             }
         }
         ["targets", ref groups @ ..] => return targets::run(groups),
+        ["scale", size] => {
+            let Err(error) = scale::run(size) else { return ExitCode::SUCCESS };
+            eprintln!("{error}");
+            return ExitCode::FAILURE;
+        }
         _ => {
             eprintln!("usage: busy [writes|links|churn|outage|api|watch|readers SETTINGS...]");
             eprintln!("       busy targets [GROUP...]");
+            eprintln!("       busy scale MEMBERS");
             return ExitCode::from(2);
         }
     }
