@@ -2,6 +2,7 @@
 
 mod bursts;
 mod crashes;
+mod failure_notices;
 mod networks;
 mod observers;
 mod partitions;
@@ -9,4 +10,3 @@ mod ping;
 mod round_trips;
 mod sick_members;
 mod suspicion;
-mod verdicts;

@@ -26,11 +26,11 @@ fn every_subscription_gets_ready_exactly_once() {
 #[test]
 fn member_that_was_joined_by_hand_finds_its_cluster_after_a_restart() {
     let leave = |node: &Node| node.leave(secs(5)).unwrap();
-    // Only the first sponsor is a seed.
-    for sponsor in [0, 1] {
+    // Only the first contact is a seed.
+    for contact in [0, 1] {
         for end in [Node::stop, leave] {
             each_seed(|sim| {
-                let guest = outlive_cluster(sim, sponsor, end);
+                let guest = outlive_cluster(sim, contact, end);
                 let _restarted = [0, 1].map(|it| sim.start(at(it).seed(addr(0))).unwrap());
                 assert!(sim.run_until(secs(10), || live_peers(&guest).len() == 2));
             });
@@ -76,10 +76,10 @@ fn member_that_was_joined_by_hand_survives_its_own_restart_too() {
     }
 }
 
-fn outlive_cluster(sim: &Sim, sponsor: u8, end: fn(&Node)) -> Node {
+fn outlive_cluster(sim: &Sim, contact: u8, end: fn(&Node)) -> Node {
     let nodes = cluster(sim, 2);
     let guest = sim.start(Node::builder()).unwrap();
-    guest.join([addr(sponsor)], secs(5)).unwrap();
+    guest.join([addr(contact)], secs(5)).unwrap();
     sim.run_for(secs(10));
     for node in &nodes {
         end(node);

@@ -10,7 +10,7 @@ fn member_is_told_during_and_after_a_one_way_cut() {
     for size in [2, 5] {
         each_seed(|sim| {
             let nodes = cluster(sim, size);
-            let events = verdicts(&nodes[0]);
+            let events = notices(&nodes[0]);
             sim.run_for(secs(30));
             assert_eq!(events.try_iter().count(), 0);
             sim.cut_one_way(&addresses(&nodes[..1]), &addresses(&nodes[1..]));
@@ -29,7 +29,7 @@ fn member_is_told_during_and_after_a_one_way_cut() {
 fn partition_causes_a_few_events_rather_than_one_for_each_peer() {
     let sim = &unchecked_sim(1);
     let nodes = cluster(sim, 40);
-    let events: Vec<_> = nodes.iter().map(verdicts).collect();
+    let events: Vec<_> = nodes.iter().map(notices).collect();
     sim.cut(&addresses(&nodes[..20]), &addresses(&nodes[20..]));
     sim.run_for(secs(30));
     sim.heal();
@@ -38,7 +38,7 @@ fn partition_causes_a_few_events_rather_than_one_for_each_peer() {
     assert!(counts.iter().all(|count| (1..=4).contains(count)), "{counts:?}");
 }
 
-fn verdicts(node: &Node) -> Subscription {
+fn notices(node: &Node) -> Subscription {
     node.subscribe(EventFilter::all().kinds([EventKind::ReportedFailed]))
 }
 
