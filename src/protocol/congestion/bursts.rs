@@ -21,7 +21,7 @@ const PEAK_MEMORY: u64 = 64;
 pub(crate) struct Bursts {
     pub(crate) sent: Traffic,
     pub(crate) received: Traffic,
-    /// `None` on a local network, where bursts are harmless.
+    /// `None` if every path looks local, as even a slow one can behind a traffic shaper.
     observers: Option<Vec<PeerAddr>>,
     /// The number of keepalives in this interval.
     keepalives: u64,

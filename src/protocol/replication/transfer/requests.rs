@@ -307,7 +307,7 @@ impl Requests {
         }
         let is_in_order = usize::from(fragment.sequence) >= self.answer.sent;
         if is_in_order {
-            // The server may not keep to the gap, so allowing for it mustn't lower the base.
+            // The server may not keep to the gap, so allowing for it mustn't lower `min_rtt`.
             let waited = now - pending.sent;
             let sample = waited.saturating_sub(offset).max(path_state.min_rtt().min(waited));
             let delays = *delays.get_or_insert_with(|| path_state.sample(now, sample));
