@@ -1,4 +1,4 @@
-//! The path to another member, and address validation as in QUIC.
+//! The path to another member, and address and path validation as in QUIC.
 //!
 //! An address receives only small datagrams until a node there has echoed a token (RFC 9000,
 //! section 8.1). This keeps an attacker from using a forged source address to flood a victim.

@@ -1,4 +1,4 @@
-//! Congestion control, RTT estimation and retransmission timeouts.
+//! Congestion control, RTT estimation and retransmission timeouts (RTO).
 //!
 //! As in QUIC (RFC 9002), each path has one RTT estimator. Its [`PathState`] answers three
 //! questions: how far away the peer is, how long to wait for it, and how much may be in flight.

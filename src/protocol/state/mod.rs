@@ -1,4 +1,4 @@
-//! The shared state: the maps and the records of all members, and the table of shared keys.
+//! The store: the maps and the records of all members, and the table of shared keys.
 //!
 //! Only the owner writes its map ([`OwnMap`]). All other members hold a copy ([`Replica`]), to
 //! which they apply [`Delta`]s. [`Progress`] decides what one copy can get from another.
