@@ -14,8 +14,9 @@ use crate::Settings;
 pub const MS: u64 = 1_000;
 pub const SECOND: u64 = 1_000_000;
 
+/// These aren't loopback addresses, because nodes never take those to be far away.
 pub fn addr(node: usize) -> SocketAddr {
-    SocketAddr::from(([127, 1, (node >> 8) as u8, node as u8], 9_000))
+    SocketAddr::from(([10, 1, (node >> 8) as u8, node as u8], 9_000))
 }
 
 pub fn index(peer: PeerAddr) -> usize {
