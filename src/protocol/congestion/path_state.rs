@@ -111,9 +111,16 @@ impl PathState {
             self.rtt = RttEstimator::UNKNOWN;
             DelayFilter::new(now, sample)
         });
-        self.rtt.sample(now, sample);
         let queued = delay.sample(now, sample);
         let min_rtt = delay.min_rtt();
+        // Start afresh once a busy host has recovered (RFC 9002, section 5.2). The average would
+        // need dozens of samples to come down, and most paths are rarely used.
+        let is_prompt = min_rtt <= LOCAL_RTT && delay.longest() < MIN_LATENESS;
+        if is_prompt && is_much_longer(self.rtt.timeout(), MIN_LATENESS) {
+            self.rtt = RttEstimator::UNKNOWN;
+        }
+        self.rtt.sample(now, sample);
+
         let is_congested = delay.own_queue() > target_queue(min_rtt);
         // A short queue overflows before it gets long. Unlike random loss, that does come with some
         // delay (TCP Veno: Fu, Liew 2003).
@@ -473,6 +480,19 @@ mod tests {
         assert_eq!(timeouts, [200, 200, 400, 800, 1_600, 2_000, 2_000]);
         path_state.answered_in_time(now);
         assert_eq!(path_state.timeout(Duration::ZERO, 0), ms(200));
+    }
+
+    #[test]
+    fn timeout_returns_to_normal_once_a_local_peer_answers_promptly_again() {
+        let mut path_state = PathState::new(RttEstimator::UNKNOWN, Instant::ZERO);
+        let mut now = Instant::ZERO;
+        let timeouts = [700, 700, 1, 1, 1].map(|rtt| {
+            now = now + ms(100);
+            path_state.sample(now, ms(rtt));
+            path_state.timeout(Duration::ZERO, 0)
+        });
+        assert!(timeouts[3] > ms(700), "{timeouts:?}");
+        assert_eq!(timeouts[4], ms(21));
     }
 
     #[test]
