@@ -182,6 +182,11 @@ impl PathState {
         self.delay.map(|delay| now - delay.last_arrival())
     }
 
+    /// Whether a queue that the last sample found could still be there.
+    pub(crate) fn is_fresh(&self, now: Instant) -> bool {
+        self.age(now).is_some_and(|age| age <= self.congestion_cycle())
+    }
+
     /// What the application gets to see, or `None` before the first sample.
     pub(crate) fn stats(&self, now: Instant) -> Option<PathStats> {
         let age = self.age(now)?;
@@ -189,7 +194,7 @@ impl PathState {
         let rtt = self.rtt().max(min_rtt);
         // Unlike the controller, an operator also cares about a queue that others have filled.
         // Their controllers keep it short, but only stop speeding up at half the target.
-        let has_queue = rtt - min_rtt > target_queue(min_rtt) / 2 && age <= self.congestion_cycle();
+        let has_queue = rtt - min_rtt > target_queue(min_rtt) / 2 && self.is_fresh(now);
         Some(PathStats { rtt, min_rtt, congested: has_queue || self.is_congested(now), age })
     }
 
@@ -206,7 +211,7 @@ impl PathState {
     /// The longest time that any of the last few samples has spent in queues, unless those have
     /// had time to drain.
     fn longest_wait(&self, now: Instant) -> Duration {
-        let delay = self.delay.filter(|it| now - it.last_arrival() <= self.congestion_cycle());
+        let delay = self.delay.filter(|_| self.is_fresh(now));
         delay.map_or(Duration::ZERO, |delay| delay.longest().saturating_sub(delay.min_rtt()))
     }
 

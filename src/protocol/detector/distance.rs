@@ -18,11 +18,23 @@ pub(super) const VALID_INTERVALS: u32 = 120;
 pub(super) fn distance(cx: &Context, peer: PeerAddr) -> Option<Duration> {
     let has_measured = !cx.rtt.smoothed().is_zero();
     measured(cx, &cx.path_state(peer))
-        .or_else(|| median(cx, &|other| cx.members.zone(other) == cx.members.zone(peer)))
-        .or_else(|| median(cx, &|other| cx.members.is_near(other) == cx.members.is_near(peer)))
-        .or_else(|| median(cx, &|_| true))
+        .or_else(|| median_distance(cx, &|other| cx.members.zone(other) == cx.members.zone(peer)))
+        .or_else(|| {
+            median_distance(cx, &|other| cx.members.is_near(other) == cx.members.is_near(peer))
+        })
+        .or_else(|| median_distance(cx, &|_| true))
         // Only the estimates on a local network are left to expire.
         .or(has_measured.then_some(Duration::ZERO))
+}
+
+/// How late most peers on the local network have just answered. Busy hosts cause that, and hold
+/// up a refutation too (local health, as in Lifeguard: Dadgar, Phillips, Currey 2018, section IV).
+pub(super) fn local_delay(cx: &Context) -> Duration {
+    let delay = |_, path: &PathState| {
+        let current = path.current().filter(|_| path.is_local() && path.is_fresh(cx.now))?;
+        Some(current.saturating_sub(path.min_rtt()))
+    };
+    median(cx, &delay).unwrap_or_default()
 }
 
 fn measured(cx: &Context, path: &PathState) -> Option<Duration> {
@@ -30,11 +42,18 @@ fn measured(cx: &Context, path: &PathState) -> Option<Duration> {
     path.distance().filter(|_| is_recent || path.is_local())
 }
 
-fn median(cx: &Context, counts: &dyn Fn(PeerAddr) -> bool) -> Option<Duration> {
-    let paths = cx.path_states.iter().filter(|(peer, _)| counts(*peer));
-    let mut distances = Vec::new();
-    for distance in paths.filter_map(|(_, path)| measured(cx, path)) {
-        insert_sorted(&mut distances, distance, |it| *it);
+fn median_distance(cx: &Context, counts: &dyn Fn(PeerAddr) -> bool) -> Option<Duration> {
+    median(cx, &|peer, path| measured(cx, path).filter(|_| counts(peer)))
+}
+
+/// The lower median over the paths that have a `figure`.
+fn median(
+    cx: &Context,
+    figure: &dyn Fn(PeerAddr, &PathState) -> Option<Duration>,
+) -> Option<Duration> {
+    let mut figures = Vec::new();
+    for figure in cx.path_states.iter().filter_map(|(peer, path)| figure(peer, path)) {
+        insert_sorted(&mut figures, figure, |it| *it);
     }
-    distances.get(distances.len().checked_sub(1)? / 2).copied()
+    figures.get(figures.len().checked_sub(1)? / 2).copied()
 }

@@ -8,7 +8,7 @@
 //! A region that comes back after an outage reports all other members as failed at the same time.
 //! Nearby members refute this quickly, but distant ones may need more than their three rounds, so
 //! a node extends a suspicion if other reports have just proved false. It does the same for a
-//! member that it has only just heard of.
+//! member that it has only just heard of, and while the hosts on its network are busy.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
-use crate::protocol::detector::distance::distance;
+use crate::protocol::detector::distance::{distance, local_delay};
 use crate::protocol::state::Members;
 
 const ROUNDS: u32 = 3;
@@ -158,7 +158,8 @@ impl Suspicions {
                 continue;
             }
             let for_outage = if awake < self.extends_until { EXTENSION } else { Duration::ZERO };
-            let extension = for_outage.max(extension_for_distance(cx, peer));
+            let for_load = (local_delay(cx) * ROUNDS).min(LONGEST_RTT);
+            let extension = for_outage.max(for_load).max(extension_for_distance(cx, peer));
             let extended = *suspicion.rounds_ended.get_or_insert(awake) + extension;
             // The suspect may have turned out to be farther away than the first rounds assumed.
             suspicion.due = extended.max(suspicion.began + round * ROUNDS);
@@ -241,6 +242,22 @@ mod tests {
             length(cx, suspect, |_| ())
         });
         assert_eq!([short, long], [none; 2]);
+    }
+
+    #[test]
+    fn suspicion_is_extended_within_limits_while_most_local_peers_answer_late() {
+        let cases = [[1, 1, 1], [1, 1, 901], [1, 201, 901], [60_000; 3]];
+        let lengths = cases.map(|round_trips| {
+            let cx = &mut Context::with_peers(3);
+            let peers = cx.members.alive().to_vec();
+            for (peer, millis) in peers.iter().zip(round_trips) {
+                for sample in [1, millis, millis, millis] {
+                    measure(cx, *peer, sample);
+                }
+            }
+            length(cx, peers[0], |_| ())
+        });
+        assert_eq!(lengths, [303, 303, 903, 2_303]);
     }
 
     #[test]

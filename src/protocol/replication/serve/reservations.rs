@@ -111,7 +111,7 @@ impl Reservations {
 /// passes on as they arrive.
 fn may_have_slow_link(cx: &Context, subject: Subject) -> bool {
     let local = cx.local_peers().map(|peer| cx.path_state(peer));
-    let recent = local.filter(|path| path.age(cx.now) < Some(path.congestion_cycle()));
+    let recent = local.filter(|path| path.is_fresh(cx.now));
     let quickest = recent.map(|path| path.rtt()).min();
     let seems_shaped = quickest.is_some_and(|it| is_much_longer(it, LOCAL_RTT));
     let is_for_entries = matches!(subject, Subject::Map { is_value: false, .. });

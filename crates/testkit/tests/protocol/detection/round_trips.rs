@@ -1,8 +1,8 @@
 //! Failure detection follows the round trip of the network, and forgets delays that have ended.
 
 use grapevine::internals::{Engine, Faults};
-use grapevine::sim::Link;
-use grapevine_testkit::nodes::{addr, cluster, member};
+use grapevine::sim::{Link, Scope};
+use grapevine_testkit::nodes::{addr, cluster, member, start_all};
 use grapevine_testkit::unchecked_sim;
 use grapevine_testkit::world::{Verdict, World, check, distant, lan, on, secs};
 
@@ -52,6 +52,29 @@ fn newcomer_hears_out_a_distant_member_that_the_others_cannot_reach() {
         sim.run_for(secs(6.0));
         assert_eq!(newcomer.stats().failures, 0, "{tenths}");
     }
+}
+
+#[test]
+fn member_may_stall_for_longer_while_all_hosts_on_the_lan_are_busy() {
+    let sim = unchecked_sim(1);
+    let nodes =
+        start_all(&sim, 8, |number| member(&format!("n{number}"), number).interval(secs(0.1)));
+    let write_for = |tenths: u32| {
+        for tenth in 0..tenths {
+            for node in &nodes[1..] {
+                node.set("counter", &tenth).unwrap();
+            }
+            sim.run_for(secs(0.1));
+        }
+    };
+    write_for(10);
+    sim.add_faults(Scope::Everywhere, Faults::NONE.with_delay(secs(0.15)..secs(0.3)));
+    write_for(30);
+    sim.pause(nodes[0].addr());
+    write_for(10);
+    sim.resume(nodes[0].addr());
+    write_for(20);
+    assert!(nodes.iter().all(|node| node.stats().failures == 0));
 }
 
 /// One member is paused for 1.5 s while another one writes. A third one crashes after `quiet`.
