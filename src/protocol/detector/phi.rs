@@ -1,4 +1,4 @@
-//! The phi (φ) accrual failure detector: how sure an observer is that a peer has stopped.
+//! The phi accrual failure detector: how sure an observer is that a peer has stopped.
 //!
 //! Based on Hayashibara, Défago, Yared and Katayama, "The φ Accrual Failure Detector" (2004). The
 //! mean and standard deviation of the recent intervals between heartbeats give φ = −log10 P(a live
