@@ -111,7 +111,7 @@ impl fmt::Display for Refusal {
             }
             Refusal::WrongReceiver => "sent to another node, or to this one before a restart",
             Refusal::FormerGeneration => "the sender has since restarted",
-            Refusal::Unsolicited => "a response without a pending request",
+            Refusal::Unsolicited => "a duplicate, or a response without a pending request",
             Refusal::OwnMessage => {
                 "it names this node as its sender: a seed leads back to this node, or another node \
                  has the same `advertise`"

@@ -10,6 +10,7 @@ use crate::protocol::congestion::rtt::{MIN_LATENESS, RttEstimator};
 use crate::protocol::congestion::window::{
     CongestionWindow, Delays, Flight, MIN_WINDOW, target_queue,
 };
+use crate::protocol::state::insert_sorted;
 use crate::protocol::wire::SAFE_DATAGRAM;
 
 /// The first window for rumors. It is small, because a neighbor's address could be forged to point
@@ -25,14 +26,14 @@ const MAX_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_TIMEOUT: Duration = Duration::from_secs(10);
 /// A window makes up for at most this much waiting for the lost end of an answer.
 const MAX_IDLE_TIME: Duration = Duration::from_millis(500);
-/// A queue gets this long to drain, plus a few round trips.
-const DRAIN_TIME: Duration = Duration::from_secs(2);
 /// Random loss rarely takes half of this many datagrams.
 const LARGE_ANSWER: usize = 8;
 /// The shortest wait for a datagram that has been overtaken.
 const MIN_REORDERING: Duration = Duration::from_millis(3);
 /// Losing more than this share of the datagrams behind a queue means that the queue is full.
 const MUCH_LOSS: f32 = 0.125;
+/// Above this share, a second copy of each request costs less than the timeouts that it saves.
+const SOME_LOSS: f32 = 0.01;
 /// The share of lost datagrams is averaged over about this many.
 const LOSS_SAMPLES: usize = 32;
 /// The longest run of timeouts that counts toward their average.
@@ -106,18 +107,22 @@ impl PathState {
 
     /// Adds a round trip that ended `now`.
     pub(crate) fn sample(&mut self, now: Instant, sample: Duration) -> Delays {
+        // A path's only sample is also its distance, which the detector multiplies.
+        let sample = sample.min(MAX_TIMEOUT);
         let is_lossy = self.is_lossy();
+        let was_congested = self.is_congested(now);
+        let was_fresh = self.is_fresh(now);
         let delay = self.delay.get_or_insert_with(|| {
             self.rtt = RttEstimator::UNKNOWN;
             DelayFilter::new(now, sample)
         });
         let queued = delay.sample(now, sample);
         let min_rtt = delay.min_rtt();
-        // Start afresh once a busy host has recovered (RFC 9002, section 5.2). The average would
-        // need dozens of samples to come down, and most paths are rarely used.
-        let is_prompt = min_rtt <= LOCAL_RTT && delay.longest() < MIN_LATENESS;
-        if is_prompt && is_much_longer(self.rtt.timeout(), MIN_LATENESS) {
-            self.rtt = RttEstimator::UNKNOWN;
+        // A queue that this node causes drains now and then, but is about to fill again.
+        if !was_congested {
+            // After a quiet spell, the earlier samples no longer count.
+            let longest = if was_fresh { delay.longest() } else { sample };
+            self.rtt.limit_to(now, longest);
         }
         self.rtt.sample(now, sample);
 
@@ -132,9 +137,23 @@ impl PathState {
         Delays { min_rtt, foreign, queued, is_congested }
     }
 
+    /// Goes back to the minimum RTT if the path is idle. Its next request is timed and paced before
+    /// any sample could show that an overload is over.
+    fn forget_drained_queue(&mut self, now: Instant) {
+        let is_idle = self.requested == 0 && !self.is_fresh(now);
+        if is_idle && let Some(min_rtt) = self.distance() {
+            self.rtt.limit_to(now, min_rtt);
+            // A rate that has kept the window this small may only reflect a busy host.
+            // Starting over costs no more than a new path does (RFC 5681, section 4.1).
+            if self.incoming.size() <= FIRST_INCOMING {
+                self.incoming = CongestionWindow::new(FIRST_INCOMING);
+            }
+        }
+    }
+
     /// This outlasts the time that a queue takes to drain and to fill again.
     pub(crate) fn congestion_cycle(&self) -> Duration {
-        self.rtt() * 4 + DRAIN_TIME
+        self.rtt.congestion_cycle()
     }
 
     /// Notes that some of the datagrams that were `sent` were `lost`.
@@ -342,7 +361,7 @@ impl PathState {
     /// Whether a request should go out twice. Losing it would leave the path idle until its
     /// timeout, and that may be likely, or take much longer than the `usual` round trip.
     pub(crate) fn needs_spare_request(&self, usual: Duration) -> bool {
-        self.is_lossy() || is_much_longer(self.rtt(), usual)
+        self.loss > SOME_LOSS || is_much_longer(self.rtt(), usual)
     }
 
     /// How long the path is idle between two answers. Loss makes many of them end with a timeout.
@@ -425,6 +444,18 @@ impl PathStates {
         self.0.iter().map(|slot| (slot.peer, &slot.path_state))
     }
 
+    /// The `figure` of each path that has one, in ascending order.
+    pub(crate) fn sorted(
+        &self,
+        figure: &dyn Fn(PeerAddr, &PathState) -> Option<Duration>,
+    ) -> Vec<Duration> {
+        let mut figures = Vec::new();
+        for figure in self.iter().filter_map(|(peer, path)| figure(peer, path)) {
+            insert_sorted(&mut figures, figure, |it| *it);
+        }
+        figures
+    }
+
     /// Whether any path leaves the local network.
     pub(crate) fn has_remote(&self) -> bool {
         self.iter().any(|(_, path)| path.is_remote())
@@ -439,6 +470,12 @@ impl PathStates {
     pub(crate) fn handle_interval(&mut self, now: Instant) {
         self.0.retain(|slot| now - slot.used < PATH_TTL);
         self.0.shrink_to_fit();
+    }
+
+    pub(crate) fn forget_drained_queues(&mut self, now: Instant) {
+        for slot in &mut self.0 {
+            slot.path_state.forget_drained_queue(now);
+        }
     }
 
     fn find(&self, peer: PeerAddr) -> Result<usize, usize> {
@@ -488,16 +525,47 @@ mod tests {
     }
 
     #[test]
-    fn timeout_returns_to_normal_once_a_local_peer_answers_promptly_again() {
+    fn timeout_follows_three_quicker_answers_in_a_row() {
         let mut path_state = PathState::new(RttEstimator::UNKNOWN, Instant::ZERO);
         let mut now = Instant::ZERO;
-        let timeouts = [700, 700, 1, 1, 1].map(|rtt| {
+        let timeouts = [700, 700, 30, 30, 30, 1, 1, 1].map(|rtt| {
             now = now + ms(100);
             path_state.sample(now, ms(rtt));
             path_state.timeout(Duration::ZERO, 0)
         });
         assert!(timeouts[3] > ms(700), "{timeouts:?}");
-        assert_eq!(timeouts[4], ms(21));
+        assert_eq!([timeouts[4], timeouts[7]], [ms(90), ms(21)]);
+    }
+
+    #[test]
+    fn one_very_late_answer_does_not_put_a_peer_minutes_away() {
+        let mut path_state = PathState::new(RttEstimator::UNKNOWN, Instant::ZERO);
+        path_state.sample(Instant::ZERO + ms(90_000), ms(90_000));
+        assert_eq!(path_state.distance(), Some(MAX_TIMEOUT));
+    }
+
+    #[test]
+    fn requests_go_out_twice_only_while_datagrams_are_being_lost() {
+        let mut path_state = PathState::new(RttEstimator::UNKNOWN, Instant::ZERO);
+        path_state.count_losses(1, 20);
+        assert!(path_state.needs_spare_request(ms(1)));
+        path_state.count_losses(0, 30);
+        assert!(!path_state.needs_spare_request(ms(1)));
+    }
+
+    #[test]
+    fn idle_path_forgets_its_queue() {
+        let peer = std::net::SocketAddr::from(([10, 0, 0, 1], 1)).into();
+        let mut path_states = PathStates::default();
+        for (at, rtt) in [(100, 50), (800, 700), (900, 700)] {
+            let now = Instant::ZERO + ms(at);
+            path_states.keep(now, peer, RttEstimator::UNKNOWN).sample(now, ms(rtt));
+        }
+        let [soon, later] = [1_000, 5_000].map(|at| {
+            path_states.forget_drained_queues(Instant::ZERO + ms(at));
+            path_states.get(peer, RttEstimator::UNKNOWN).timeout(Duration::ZERO, 0)
+        });
+        assert!(soon > ms(700) && later == ms(150), "{soon:?}, {later:?}");
     }
 
     #[test]

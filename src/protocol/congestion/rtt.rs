@@ -12,6 +12,8 @@ const MAX_SAMPLE: Duration = Duration::from_secs(1);
 /// Answers that arrive within this time count as one sample. When a pause ends, at either end of
 /// the path, all the answers that it held up arrive together.
 const MIN_SAMPLE_GAP: Duration = Duration::from_millis(20);
+/// A queue gets this long to drain, plus a few round trips.
+const DRAIN_TIME: Duration = Duration::from_secs(2);
 
 /// The smoothed round-trip time and its mean deviation (RFC 6298, section 2).
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +48,28 @@ impl RttEstimator {
         }
         self.deviation = (self.deviation * 3 + self.smoothed.abs_diff(sample)) / 4;
         self.smoothed = (self.smoothed * 7 + sample) / 8;
+    }
+
+    /// Starts afresh from the `longest` round trip that still counts, if that shortens the timeout.
+    /// After an overload, the average needs dozens of samples to come down, and most paths get few.
+    /// QUIC resets its estimate after persistent congestion for the same reason (RFC 9002, section
+    /// 5.2).
+    pub(crate) fn limit_to(&mut self, now: Instant, longest: Duration) {
+        let mut fresh = RttEstimator::UNKNOWN;
+        fresh.sample(now, longest);
+        // A longer sample has been capped, so its timeout would be too short.
+        if longest < MAX_SAMPLE && fresh.timeout() < self.timeout() {
+            *self = fresh;
+        }
+    }
+
+    pub(super) fn congestion_cycle(&self) -> Duration {
+        self.smoothed * 4 + DRAIN_TIME
+    }
+
+    /// Whether any queue that the samples have seen has had time to drain.
+    pub(crate) fn is_outdated(&self, now: Instant) -> bool {
+        now - self.next_sample > self.congestion_cycle()
     }
 
     pub(crate) fn smoothed(&self) -> Duration {

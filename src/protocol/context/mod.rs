@@ -285,6 +285,24 @@ impl Context {
         self.path_state_mut(peer).sample(arrival, sample)
     }
 
+    /// Lets the estimates forget an overload that is over.
+    pub(crate) fn forget_drained_queues(&mut self) {
+        self.path_states.forget_drained_queues(self.now);
+        if !self.rtt.is_outdated(self.now) {
+            return;
+        }
+        // As with its samples, this node's own zone only counts if there is nothing else.
+        for is_near in [false, true] {
+            let rtts = self.path_states.sorted(&|peer, path| {
+                let counts = path.distance().is_some() && self.members.is_near(peer) == is_near;
+                counts.then(|| path.rtt())
+            });
+            if let Some(median) = rtts.get(rtts.len() / 2) {
+                return self.rtt.limit_to(self.now, *median);
+            }
+        }
+    }
+
     /// The path to a peer, or to an unknown address.
     pub(crate) fn path_to(&self, peer: PeerAddr) -> Path {
         let to = peer.socket_addr();
@@ -454,6 +472,24 @@ mod tests {
             }
             Context::new(Config::default(), members, Instant::ZERO, Rng::with_seed(7))
         }
+    }
+
+    #[test]
+    fn guess_for_a_new_path_forgets_an_overload() {
+        let ms = Duration::from_millis;
+        let mut cx = Context::with_peers(2);
+        let [used, new] = [0, 1].map(|index| cx.members.alive()[index]);
+        for rtt in [1, 700, 700] {
+            let sent = cx.now;
+            cx.now = sent + ms(rtt);
+            cx.measure(used, sent, Duration::ZERO);
+        }
+        let [soon, later] = [1_000, 9_000].map(|wait| {
+            cx.now = cx.now + ms(wait);
+            cx.forget_drained_queues();
+            cx.path_state(new).timeout(Duration::ZERO, 0)
+        });
+        assert!(soon > ms(700) && later == ms(21), "{soon:?}, {later:?}");
     }
 
     #[test]

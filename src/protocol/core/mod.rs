@@ -212,6 +212,10 @@ impl Core {
         self.failure_notices.handle_interval(cx);
         self.anti_entropy.handle_interval(cx, substitute);
         cx.path_states.handle_interval(cx.now);
+        // A transfer that has been turned away leaves a path idle, although its link is still full.
+        if self.transfers.next_deadline().is_none() {
+            cx.forget_drained_queues();
+        }
         self.broadcast.handle_interval(cx);
         self.transfers.handle_interval(cx);
         self.repair.handle_interval(cx);

@@ -1,5 +1,6 @@
 //! The shared state: keys and TTLs, and how changes spread by rumors and transfers.
 
+mod busy_spells;
 mod distant_members;
 mod exchanges;
 mod keys;
