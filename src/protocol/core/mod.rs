@@ -692,6 +692,7 @@ impl Core {
         if !self.clock.is_resuming() {
             self.observers.probe_doubted(self.cx.awake, &self.cx.members);
         }
+        self.observers.apply_first_sample(&self.cx);
         let is_serving_late = self.server.retry_after(now).is_some();
         let sent = self.cx.stats.bytes_sent;
         let lag = |cx: &Context, peer| Lag {

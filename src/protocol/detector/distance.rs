@@ -5,7 +5,6 @@ use std::time::Duration;
 use crate::member::PeerAddr;
 use crate::protocol::congestion::PathState;
 use crate::protocol::context::Context;
-use crate::protocol::state::insert_sorted;
 
 /// A long round trip counts for this many intervals, because it may date from a spell of
 /// congestion.
@@ -34,7 +33,12 @@ pub(super) fn local_delay(cx: &Context) -> Duration {
         let current = path.current().filter(|_| path.is_local() && path.is_fresh(cx.now))?;
         Some(current.saturating_sub(path.min_rtt()))
     };
-    median(cx, &delay).unwrap_or_default()
+    let delays = cx.path_states.sorted(&delay);
+    // In a quiet cluster, only a late peer gets pinged, and one peer isn't most of them.
+    if delays.len() == 1 && cx.members.alive().len() > 1 {
+        return Duration::ZERO;
+    }
+    lower_median(&delays).unwrap_or_default()
 }
 
 fn measured(cx: &Context, path: &PathState) -> Option<Duration> {
@@ -43,17 +47,9 @@ fn measured(cx: &Context, path: &PathState) -> Option<Duration> {
 }
 
 fn median_distance(cx: &Context, counts: &dyn Fn(PeerAddr) -> bool) -> Option<Duration> {
-    median(cx, &|peer, path| measured(cx, path).filter(|_| counts(peer)))
+    lower_median(&cx.path_states.sorted(&|peer, path| measured(cx, path).filter(|_| counts(peer))))
 }
 
-/// The lower median over the paths that have a `figure`.
-fn median(
-    cx: &Context,
-    figure: &dyn Fn(PeerAddr, &PathState) -> Option<Duration>,
-) -> Option<Duration> {
-    let mut figures = Vec::new();
-    for figure in cx.path_states.iter().filter_map(|(peer, path)| figure(peer, path)) {
-        insert_sorted(&mut figures, figure, |it| *it);
-    }
-    figures.get(figures.len().checked_sub(1)? / 2).copied()
+fn lower_median(sorted: &[Duration]) -> Option<Duration> {
+    sorted.get(sorted.len().checked_sub(1)? / 2).copied()
 }

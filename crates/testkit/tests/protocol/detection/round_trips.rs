@@ -2,7 +2,7 @@
 
 use grapevine::internals::{Engine, Faults};
 use grapevine::sim::{Link, Scope};
-use grapevine_testkit::nodes::{addr, cluster, member, start_all};
+use grapevine_testkit::nodes::{addr, at, cluster, live_peers, member, start_all};
 use grapevine_testkit::unchecked_sim;
 use grapevine_testkit::world::{Verdict, World, check, distant, lan, on, secs};
 
@@ -75,6 +75,46 @@ fn member_may_stall_for_longer_while_all_hosts_on_the_lan_are_busy() {
     sim.resume(nodes[0].addr());
     write_for(20);
     assert!(nodes.iter().all(|node| node.stats().failures == 0));
+}
+
+#[test]
+fn one_late_peer_does_not_delay_the_detection_of_another() {
+    let is_slow = |seed: &u64| {
+        let sim = unchecked_sim(*seed);
+        let nodes = cluster(&sim, 3);
+        sim.add_faults(Scope::Node(nodes[2].addr()), Faults::NONE.with_delay(secs(0.1)..secs(0.4)));
+        sim.run_for(secs(20.0 + *seed as f64 * 0.37));
+        nodes[1].stop();
+        !sim.run_until(secs(2.6), || !live_peers(&nodes[0]).contains(&nodes[1].addr()))
+    };
+    assert_eq!((0..40).find(is_slow), None);
+}
+
+#[test]
+fn lost_probe_costs_a_join_one_ordinary_retry() {
+    let sim = unchecked_sim(1);
+    let nodes = cluster(&sim, 12);
+    let others: Vec<_> = nodes[1..].iter().map(|node| node.addr()).collect();
+    sim.cut_one_way(&[addr(12).into()], &others);
+    let newcomer = sim.start(member("new", 12)).unwrap();
+    sim.run_for(secs(0.02));
+    sim.heal();
+    newcomer.wait_joined(secs(0.3)).unwrap();
+}
+
+/// It is found by the others and has nothing to fetch, so its first RTT sample is an ack.
+#[test]
+fn lost_probe_costs_a_restarted_seed_one_ordinary_retry() {
+    let sim = unchecked_sim(1);
+    let unnamed = |number| at(number).seed(addr(0));
+    let nodes = start_all(&sim, 12, unnamed);
+    nodes[0].stop();
+    sim.run_for(secs(20.0));
+    sim.cut(&[addr(0).into()], &[addr(11).into()]);
+    let seed = sim.start(unnamed(0)).unwrap();
+    assert!(sim.run_until(secs(10.0), || live_peers(&seed).len() == 10));
+    sim.heal();
+    assert!(sim.run_until(secs(0.3), || live_peers(&seed).len() == 11));
 }
 
 /// One member is paused for 1.5 s while another one writes. A third one crashes after `quiet`.
