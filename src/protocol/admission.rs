@@ -11,7 +11,7 @@ use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::Contact;
+use crate::protocol::state::{Contact, Members};
 use crate::protocol::wire::{Header, Message, Opened, Retry, generation_hash};
 use crate::stats::Refusal;
 
@@ -119,6 +119,9 @@ impl Admission {
             note_contact(contact, &mut sender, validated_until);
         }
         check_address(cx, &sender, message)?;
+        if !is_stranger && let Message::Heartbeat(heartbeat) = message {
+            check_heartbeat(&mut cx.members, peer, heartbeat.counter)?;
+        }
         if !message.is_well_formed() {
             return Err(Refusal::Malformed);
         }
@@ -219,6 +222,18 @@ fn check_address(cx: &mut Context, sender: &Sender, message: &Message<'_>) -> Re
         if !window.is_first(id) {
             return Err(Refusal::Unsolicited);
         }
+    }
+    Ok(())
+}
+
+/// Refuses an old heartbeat from a peer that is out of reach. For any other peer, the detector or
+/// a higher status makes it harmless.
+fn check_heartbeat(members: &mut Members, peer: PeerAddr, counter: u64) -> Result<(), Refusal> {
+    let Some(contact) = members.contact_mut(peer) else { return Ok(()) };
+    if counter > contact.last_heartbeat.into() {
+        contact.last_heartbeat = counter.try_into().unwrap_or(0);
+    } else if members.is_out_of_reach(peer) {
+        return Err(Refusal::Unsolicited);
     }
     Ok(())
 }

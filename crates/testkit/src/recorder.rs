@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use fastrand::Rng;
+use grapevine::PeerAddr;
 use grapevine::internals::{Draws, Instant, Intruder, Outbox, Purpose};
+use grapevine::sim::Sim;
 
 /// The time between replays.
 const EVERY: Duration = Duration::from_millis(100);
@@ -76,5 +78,13 @@ impl Intruder for Recorder {
 
     fn next(&self) -> Instant {
         self.next
+    }
+}
+
+/// Hands a [tapped](grapevine::internals::Engine::tapped) recording to the receivers that are still
+/// running, in its order and from the original addresses.
+pub fn replay(sim: &Sim, recording: &[(PeerAddr, SocketAddr, Vec<u8>)]) {
+    for (from, to, datagram) in recording {
+        let _ = sim.engine().inject((*to).into(), from.socket_addr(), datagram);
     }
 }

@@ -30,7 +30,7 @@ const SPARE_ROUNDS: u32 = 60;
 /// identity, so subscribers are told only once.
 const UNKNOWN_PERIOD_MS: u64 = 10_000;
 
-/// The recent departures that this node has seen or heard of.
+/// The latest departures that this node has seen or heard of.
 #[derive(Debug)]
 pub(crate) struct Departures {
     /// In the order of their last change.
@@ -50,8 +50,6 @@ struct KnownDeparture {
     /// Its age refers to the time of the last change.
     departure: Departure,
     changed: Instant,
-    /// When it last changed, or a peer passed it on.
-    mentioned: Instant,
     /// When it last changed, or a peer offered one of the member's large messages.
     offered: Instant,
     revision: u64,
@@ -129,9 +127,7 @@ impl Departures {
 
     /// Takes in what a peer says about a departure. Returns a correction if this node knows more.
     pub(crate) fn hear(&mut self, now: Instant, theirs: Departure) -> Option<Departure> {
-        if let Some(index) = self.position(theirs.peer, theirs.generation) {
-            self.kept[index].mentioned = now;
-        } else if !self.is_news(&theirs) {
+        if self.position(theirs.peer, theirs.generation).is_none() && !self.is_news(&theirs) {
             return None;
         }
         let merged = self.merge(now, theirs);
@@ -140,8 +136,10 @@ impl Departures {
 
     /// Drops old departures, and returns the ones to pass on in this interval.
     pub(crate) fn handle_interval(&mut self, now: Instant, wall_clock: u64) -> Vec<Departure> {
-        // Departures are kept for longer than they spread, so that they don't come back as news.
-        self.kept.retain(|kept| now - kept.mentioned <= self.spread_for * 2);
+        // A publisher's departure stays until its room is needed, or a replay would be news again.
+        self.kept.retain(|kept| {
+            kept.departure.has_published() || now - kept.changed <= self.spread_for * 2
+        });
         if self.kept.is_empty() {
             self.kept.shrink_to_fit();
         }
@@ -210,7 +208,6 @@ impl Departures {
         self.kept.push_back(KnownDeparture {
             departure,
             changed: now,
-            mentioned: now,
             offered: now,
             revision: self.revision,
         });

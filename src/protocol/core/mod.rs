@@ -549,6 +549,9 @@ impl Core {
                 self.refutation.check(cx, sender.from, record.progress, record.status);
                 continue;
             }
+            if hearsay::may_be_replay(&cx.members, sender, record, sent_as) {
+                continue;
+            }
             match membership::apply(cx, record) {
                 Ok(is_new) if is_new && are_recent => cx.notify(Notice::RecordChanged(record.peer)),
                 Ok(_) => {}

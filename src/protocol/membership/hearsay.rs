@@ -12,6 +12,7 @@ use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::membership::view;
+use crate::protocol::path::Sender;
 use crate::protocol::state::{Members, Record};
 
 /// A member that started within this many intervals can't have been gone for long. Believing it
@@ -32,6 +33,28 @@ pub(crate) enum SentAs {
     Rumor,
     /// It was part of a comparison or a correction, so it may be of any age.
     Repair,
+}
+
+/// Whether a record may be a replay that would bring back a member, because this node has no later
+/// record to hold against it. It has either evicted that, or given up on the member while isolated.
+///
+/// If such a member is alive, a comparison finds it, and that comes with a recent address token.
+pub(crate) fn may_be_replay(
+    members: &Members,
+    sender: &Sender,
+    record: &Record,
+    sent_as: SentAs,
+) -> bool {
+    if sent_as == SentAs::Repair && sender.path.is_validated {
+        return false;
+    }
+    let generation = record.progress.generation;
+    let Some(member) = members.get(record.peer) else {
+        return (1..=members.evicted_up_to).contains(&generation);
+    };
+    member.is_out_of_reach()
+        && member.generation() == generation
+        && member.status() == record.status
 }
 
 /// Believes a record that was just applied, if it is fresh.

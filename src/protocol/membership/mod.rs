@@ -124,8 +124,7 @@ fn add(cx: &mut Context, record: &Record) -> Result<(), Refusal> {
     }
     if cx.members.len() >= cx.config.limits.peers {
         let replaced = cx.members.replaceable().ok_or(Refusal::TooManyPeers)?;
-        report(cx, replaced, MemberState::Forgotten, None);
-        cx.members.remove(replaced);
+        evict(cx, replaced);
     }
     cx.members.insert(cx.now, record);
     let peer = record.peer;
@@ -140,6 +139,16 @@ fn add(cx: &mut Context, record: &Record) -> Result<(), Refusal> {
         cx.notify(Notice::RecordChanged(cx.me()));
     }
     Ok(())
+}
+
+/// Drops even the record of a peer that has ended.
+fn evict(cx: &mut Context, peer: PeerAddr) {
+    report(cx, peer, MemberState::Forgotten, None);
+    let generation = cx.members.get(peer).map_or(0, |member| member.generation());
+    // A generation from the future must not cast doubt on every newcomer.
+    let started = generation.min(cx.adjusted_wall_micros() / 1_000);
+    cx.members.evicted_up_to = cx.members.evicted_up_to.max(started);
+    cx.members.remove(peer);
 }
 
 /// Starts a later generation of a peer, or restores a peer that was forgotten by mistake.

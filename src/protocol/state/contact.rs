@@ -15,6 +15,8 @@ pub struct Contact {
     pub requests: ReplayWindow,
     /// The requests that came from elsewhere, for example through NAT.
     pub elsewhere: Option<Box<ReplayWindow>>,
+    /// The highest counter in the peer's heartbeats, or 0 once that no longer fits.
+    pub last_heartbeat: u32,
     /// The UDP payload sent to the peer, in bytes.
     pub bytes_sent: u64,
     /// The UDP payload received from the peer, in bytes.

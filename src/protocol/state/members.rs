@@ -57,6 +57,8 @@ pub struct Members {
     own_zone: Option<Zone>,
     own: OwnMap,
     own_hash: u64,
+    /// The highest generation among the peers whose records were removed to make room.
+    pub(crate) evicted_up_to: u64,
     /// Sorted by address, so that summing a range reads contiguous memory.
     peers: Vec<Slot>,
     /// The peers by state, in the order in which they entered it. Forgotten peers stay listed, so
@@ -128,6 +130,7 @@ impl Members {
             own_zone,
             own,
             own_hash: 0,
+            evicted_up_to: 0,
             peers: Vec::new(),
             lists: Default::default(),
             arriving: BTreeSet::new(),
@@ -379,7 +382,7 @@ impl Members {
 
     /// Whether a peer that is not alive here counts as failed only because this node was isolated.
     pub fn is_out_of_reach(&self, peer: PeerAddr) -> bool {
-        self.get(peer).is_some_and(|member| member.status().state() == MemberState::Alive)
+        self.get(peer).is_some_and(Peer::is_out_of_reach)
     }
 
     /// Whether a record describes a copy of this node's map with the right versions but the wrong

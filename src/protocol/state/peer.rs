@@ -182,6 +182,12 @@ impl Peer {
         self.reported == Some(MemberState::Alive)
     }
 
+    /// Whether this node has reported the peer as failed only because it was isolated itself. The
+    /// status still says *alive* then.
+    pub fn is_out_of_reach(&self) -> bool {
+        self.status.state() == MemberState::Alive && self.state() != MemberState::Alive
+    }
+
     /// When the peer last changed state or restarted.
     pub fn since(&self) -> Instant {
         self.since

@@ -49,6 +49,9 @@ pub struct Table {
     expiries: Tombstones,
     changes: u64,
     last_dropped: u64,
+    /// The highest timestamp among the tombstones that each bucket has dropped. With a single one,
+    /// a write from a wrong clock would cast doubt on every key. Empty until one is dropped.
+    dropped_up_to: Vec<u64>,
     /// For records from the future, and for tombstones that are dropped early.
     pub(crate) timestamp_warnings: Limiter,
     pub(crate) tombstone_warnings: Limiter,
@@ -78,6 +81,11 @@ impl Table {
     /// The latest change whose tombstone has been dropped.
     pub fn last_dropped(&self) -> u64 {
         self.last_dropped
+    }
+
+    /// Whether this table may have dropped a tombstone that hid a write with this timestamp.
+    pub(crate) fn may_have_dropped(&self, key: &str, timestamp: u64) -> bool {
+        self.dropped_up_to.get(bucket_of(key)).is_some_and(|highest| timestamp <= *highest)
     }
 
     /// The number of tombstones.
@@ -212,6 +220,9 @@ impl Table {
         }
         let row = self.remove(key)?;
         self.last_dropped = self.last_dropped.max(row.change);
+        self.dropped_up_to.resize(BUCKETS, 0);
+        let highest = &mut self.dropped_up_to[usize::from(row.bucket)];
+        *highest = row.record.stamp().timestamp.max(*highest);
         Some(row.record)
     }
 

@@ -140,6 +140,8 @@ pub(super) struct Pull {
     listing: Option<Listing>,
     partial: Option<Partial>,
     pages: usize,
+    /// The number of consecutive requests that have brought no data, even if the peer has answered.
+    failures: u32,
     /// Whether other members may be missing the records too.
     is_recent: bool,
     is_broken: bool,
@@ -161,6 +163,7 @@ impl Pull {
             listing: None,
             partial: None,
             pages: 0,
+            failures: 0,
             is_recent: true,
             is_broken: false,
             has_given_up: false,
@@ -253,9 +256,8 @@ impl Pull {
         self.requests.deadline()
     }
 
-    /// The number of consecutive requests without progress, or 0 if there was at most one.
     pub(super) fn failures(&self) -> u32 {
-        self.requests.failures().unwrap_or(0)
+        self.failures
     }
 
     /// Whether the peer is too busy to answer.
@@ -323,6 +325,8 @@ impl Pull {
     /// Ends the last request if its answer is finished or overdue.
     pub(super) fn handle_deadline(&mut self, cx: &mut Context) {
         if self.deadline().is_some_and(|deadline| deadline <= cx.now) {
+            self.failures =
+                if self.requests.has_progressed() { 0 } else { self.failures.saturating_add(1) };
             let is_worth_trying = self.requests.end(cx);
             self.has_given_up = !is_worth_trying;
         }

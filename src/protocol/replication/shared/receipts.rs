@@ -92,7 +92,9 @@ impl Receipts {
             return;
         }
         self.confirm(cx, sender, since, changes);
+        // The receipt of a member that is gone may be late or a replay, and keeps nothing safe.
         if since == 0
+            && cx.members.is_alive(sender.peer)
             && let Some(leaving) = &mut self.leaving
         {
             if !is_leaving {
@@ -251,6 +253,30 @@ mod tests {
     use super::*;
     use crate::protocol::context::leave_progress::LeaveProgress;
     use crate::protocol::membership;
+    use crate::protocol::state::{SharedRecord, Stamp};
+
+    #[test]
+    fn replayed_receipt_of_a_departed_peer_does_not_end_a_handover() {
+        let cx = &mut Context::with_peers(2);
+        let record = SharedRecord::new("key", &Stamp::default().encode(Some(&[1])), None);
+        cx.table.insert(&"key".into(), record);
+        let peers = [0, 1].map(|index| cx.members.alive()[index]);
+        membership::report(cx, peers[0], MemberState::Left, None);
+        let mut receipts = Receipts::default();
+        receipts.begin_leaving(1);
+        let is_waiting = peers.map(|peer| {
+            let path = cx.path_to(peer);
+            let sender =
+                Sender { peer, generation: 1, from: path.to, path, size: 50, is_stranger: false };
+            receipts.handle_receipt(
+                cx,
+                &sender,
+                Receipt { since: 0, changes: 1, is_leaving: false },
+            );
+            receipts.is_waiting()
+        });
+        assert_eq!(is_waiting, [true, false]);
+    }
 
     #[test]
     fn handover_that_was_making_progress_outlasts_a_short_outage() {

@@ -14,7 +14,7 @@ use crate::protocol::context::{Context, Notice};
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::replication::shared::announcements::Announcements;
 use crate::protocol::replication::shared::pull::{MAX_PULLS, Pull, RecordId, Status};
-use crate::protocol::replication::shared::writes::merge;
+use crate::protocol::replication::shared::writes::{may_have_outlived_tombstone, merge};
 use crate::protocol::state::{Members, Table};
 use crate::protocol::wire::{Handover, Heartbeat, Piece, SharedContent, SharedItem};
 use crate::stats::Refusal;
@@ -37,7 +37,7 @@ const SILENT_INTERVALS: u32 = 3;
 /// A join waits for an established member's table until none has been heard for this many
 /// intervals.
 const SOURCE_INTERVALS: u32 = 30;
-/// After this many unanswered requests, a pull makes way for others.
+/// After this many requests without progress, a pull makes way for others.
 const MAX_FAILURES: u32 = 4;
 
 /// A peer to compare tables with.
@@ -106,7 +106,9 @@ impl Repair {
         is_stale: bool,
     ) {
         let is_usable = match item.content {
-            SharedContent::Record(_, ttl) => !is_stale || ttl.is_none(),
+            SharedContent::Record(_, Some(_)) if is_stale => false,
+            // If it is a replay, its sender no longer has the record.
+            SharedContent::Record(..) => !may_have_outlived_tombstone(cx, item),
             SharedContent::Hash(_) => false,
         };
         if is_usable {
@@ -422,7 +424,7 @@ impl Repair {
         }
     }
 
-    /// Whether a pull gets no answer, and keeps a pull from another peer waiting.
+    /// Whether a pull gets no data, and keeps a pull from another peer waiting.
     fn is_in_the_way(&self, running: &Running) -> bool {
         let server = running.pull.server;
         let is_other = |path: &Path| path.to != server.to || path.receiver != server.receiver;

@@ -159,6 +159,20 @@ pub(super) fn merge(
     restore(cx, item, age, source)
 }
 
+/// Whether an item could be so old that the tombstone which would reject it is gone. Rumors have no
+/// replay window, so such a record has to be fetched instead.
+pub(super) fn may_have_outlived_tombstone(cx: &Context, item: &SharedItem<'_>) -> bool {
+    if cx.table.get(item.key).is_some_and(|own| item.is(own)) {
+        return false;
+    }
+    // A node that was cut off may never have seen the tombstone, so only the age can tell.
+    let age = Duration::from_micros(cx.adjusted_wall_micros().abs_diff(item.timestamp));
+    let has_ttl = matches!(item.content, SharedContent::Record(_, Some(_)));
+    let is_tombstone_kept = !has_ttl && cx.table.rows().len() < KEPT_DELETIONS;
+    let may_have_missed_it = age >= spreading_time(cx) && !is_tombstone_kept;
+    may_have_missed_it || cx.table.may_have_dropped(item.key, item.timestamp)
+}
+
 fn is_too_far_ahead(item: &SharedItem<'_>, wall_clock: u64) -> bool {
     item.timestamp.saturating_sub(wall_clock) >= MAX_MICROS_AHEAD
 }

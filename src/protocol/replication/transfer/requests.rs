@@ -476,7 +476,7 @@ impl Requests {
     }
 
     /// Whether the last answer has brought anything new.
-    pub(super) fn has_progressed(&self) -> bool {
+    pub(crate) fn has_progressed(&self) -> bool {
         self.answer.is_useful
     }
 
@@ -486,7 +486,7 @@ impl Requests {
     }
 
     /// The number of consecutive requests without progress, if it is time to try another server.
-    pub(crate) fn failures(&self) -> Option<u32> {
+    pub(super) fn failures(&self) -> Option<u32> {
         (self.attempts > 1).then_some(self.attempts)
     }
 }

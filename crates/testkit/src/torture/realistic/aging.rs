@@ -2,9 +2,10 @@
 //! replaced, and hosts boot without a network or the right time.
 
 use fastrand::Rng;
-use grapevine::{Error, MemberFilter, Node, PeerAddr, SetOptions, SharedKeys};
+use grapevine::{Error, EventFilter, MemberFilter, Node, PeerAddr, SetOptions, SharedKeys};
 
 use crate::checker::Rule;
+use crate::recorder::replay;
 use crate::secs;
 use crate::torture::disks::data_dir;
 use crate::torture::plan::{MONTH, clock_error_ms, pick};
@@ -62,8 +63,41 @@ impl Process {
 }
 
 impl Cluster {
+    /// Records a job's visit, and replays it when the job is forgotten, its message has expired,
+    /// and the cluster's past has displaced the tombstones of its keys.
+    pub(super) fn replay_after_the_past(&mut self, id: usize) -> Played {
+        self.sim.engine().tap();
+        let job = self.start_job()?;
+        let address = self.processes[&job].node.addr();
+        let shared = self.processes[&job].shared();
+        for (key, ttl) in [("visit/expired", Some(secs(5))), ("visit/deleted", None)] {
+            shared.set_with(key, "running", SetOptions::new().ttl(ttl)).expect("the node is ready");
+        }
+        self.publish(job);
+        self.leave(job);
+        self.settle()?;
+        let recording = self.sim.engine().tapped();
+        let node = self.processes[&id].node.clone();
+        let shared = self.processes[&id].shared();
+        shared.delete("visit/deleted").expect("the node is ready");
+        node.forget(address).expect("the job has left");
+        self.live_through(id, self.past)?;
+        self.work_for(secs(400))?;
+
+        let events = node.subscribe(EventFilter::all());
+        let watch = shared.watch("visit/");
+        replay(&self.sim, &recording);
+        self.work_for(secs(1))?;
+        let change = watch.try_recv().ok().map(|change| format!("a replay causes {change:?}"));
+        self.check(Rule::SharedKeysAgree, change);
+        self.work_for(secs(10))?;
+        let event = events.try_iter().find(|event| event.peer() == Some(address));
+        self.check(Rule::NoStaleHearsay, event.map(|it| format!("a replay causes {it:?}")));
+        self.settle()
+    }
+
     /// Lets the keys of a year come and go within minutes.
-    pub(super) fn live_through(&mut self, id: usize, past: Past) -> Played {
+    fn live_through(&mut self, id: usize, past: Past) -> Played {
         if past == Past::Nothing {
             return Ok(());
         }

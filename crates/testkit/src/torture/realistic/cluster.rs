@@ -154,7 +154,7 @@ impl Cluster {
         let first = self.start(Some(0))?;
         self.start(Some(1))?;
         self.settle()?;
-        self.live_through(first, self.past)?;
+        self.replay_after_the_past(first)?;
         self.choose_setting(first);
         for host in 2..self.hosts.len() {
             self.start(Some(host))?;

@@ -14,6 +14,8 @@ mod identity;
 mod log;
 mod links;
 mod ordering;
+mod repair;
+mod replays;
 mod survival;
 mod topics;
 
