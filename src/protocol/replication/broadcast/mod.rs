@@ -2,9 +2,9 @@
 //! links of Plumtree (Leitão, Pereira, Rodrigues 2007).
 //!
 //! A member's neighbors are its predecessors and successors on two rings. It forwards each change
-//! to the neighbors it didn't get it from, so every member receives a change about twice. While
-//! changes are rare, they also go to a few random members to speed things up. Anti-entropy repairs
-//! whatever is lost.
+//! to the neighbors it didn't get it from, so every member receives a routine change about twice,
+//! and an urgent one up to nearly three times. While changes are rare, they also go to a few random
+//! members to speed things up. Anti-entropy repairs whatever is lost.
 //!
 //! Routine changes wait for the next batch. Changes that someone is waiting for leave early, on
 //! every link that has room. Extra links serve the members that the mesh would reach only by a
