@@ -32,6 +32,11 @@ impl AwakeClock {
         AwakeClock { last_entry: now, paused: Duration::ZERO, resumed: None }
     }
 
+    /// Whether the node ran so recently that it can't have been paused since.
+    pub(super) fn has_just_run(&self, now: Instant) -> bool {
+        now - self.last_entry < MIN_PAUSE
+    }
+
     /// Notes that the node is running at `now`, and that its next timer was due at `due`. Returns
     /// the length of the pause that just ended, if there was one.
     pub(super) fn enter(&mut self, now: Instant, due: Instant) -> Option<Duration> {

@@ -636,7 +636,9 @@ impl Core {
 
     /// Begins a step: borrows the caller's output, sets the clocks, and checks for a pause.
     fn enter(&mut self, now: Instant, out: &mut Output) {
-        let due = self.next_gossip().min(self.next_detect());
+        // Finding the next timer takes a tenth of a step, so a busy node skips it.
+        let has_just_run = self.clock.has_just_run(now);
+        let due = if has_just_run { now } else { self.next_gossip().min(self.next_detect()) };
         let pause = self.clock.enter(now, due);
         std::mem::swap(&mut self.cx.out, out);
         self.cx.now = now;

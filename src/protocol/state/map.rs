@@ -5,7 +5,7 @@ use crate::instant::Instant;
 use crate::protocol::state::awaited::{Awaited, AwaitedValues, ValueKind};
 use crate::protocol::state::entry::{Content, Entry};
 use crate::protocol::state::sorted::SortedMap;
-use crate::protocol::state::transient::{Omitted, is_transient};
+use crate::protocol::state::transient::{Omitted, is_transient, removal_time};
 use crate::value::{Key, MESSAGE_PREFIX, RESERVED_PREFIX, Value};
 
 /// The space taken by a set of entries, for the purpose of the limits.
@@ -56,7 +56,7 @@ pub struct Map {
     replaced_later: usize,
     /// All entries that aren't stale, including awaited entries.
     by_version: SortedMap<u64, Key>,
-    /// All values with a deadline.
+    /// All values with a deadline, by their [`removal_time`].
     by_deadline: SortedMap<(Instant, Key), ()>,
     bytes: usize,
     /// The number of entries with a value.
@@ -125,7 +125,10 @@ impl Map {
     /// because applications ask for it often, and for every member.
     pub fn listed_len(&self, now: Instant) -> usize {
         let overdue = self.by_deadline.keys().take_while(|(deadline, _)| *deadline <= now);
-        self.values - overdue.count() - self.readable(RESERVED_PREFIX, now).count()
+        let overdue = overdue.filter(|(_, key)| !key.starts_with(RESERVED_PREFIX));
+        let later = self.entries.iter_from(RESERVED_PREFIX);
+        let reserved = later.take_while(|(key, _)| key.starts_with(RESERVED_PREFIX));
+        self.values - overdue.count() - reserved.filter(|(_, entry)| entry.has_value()).count()
     }
 
     /// Confirmed entries with a version above `version`, in version order.
@@ -246,7 +249,7 @@ impl Map {
         self.stale > self.replaced_later
     }
 
-    /// When the next entry expires.
+    /// When [`Map::expire_next`] next has work to do.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.by_deadline.first_key().map(|(deadline, _)| *deadline)
     }
@@ -359,8 +362,7 @@ impl Map {
         Some(entry)
     }
 
-    /// Expires the first entry whose deadline is at or before `now`. Returns the entry as it was
-    /// before.
+    /// Expires the first entry whose [`removal_time`] has come. Returns the entry as it was before.
     pub(crate) fn expire_next(&mut self, now: Instant) -> Option<(Key, Entry)> {
         let (deadline, key) = self.by_deadline.first_key()?;
         if *deadline > now {
@@ -503,7 +505,7 @@ impl Map {
         if entry.has_value() {
             self.values += 1;
             if let Some(deadline) = entry.deadline {
-                self.by_deadline.insert((deadline, key.clone()), ());
+                self.by_deadline.insert((removal_time(key, deadline), key.clone()), ());
             }
         }
         if entry.stale {
@@ -524,7 +526,7 @@ impl Map {
         if entry.has_value() {
             self.values -= 1;
             if let Some(deadline) = entry.deadline {
-                self.by_deadline.remove(&(deadline, key.clone()));
+                self.by_deadline.remove(&(removal_time(key, deadline), key.clone()));
             }
         }
         if entry.stale {
@@ -602,8 +604,8 @@ mod tests {
             assert!(self.by_version.iter().eq(&by_version.collect::<BTreeMap<_, _>>()));
             let values =
                 self.entries.iter().filter(|(_, entry)| matches!(entry.content, Content::Value(_)));
-            let by_deadline =
-                values.filter_map(|(key, entry)| Some((entry.deadline?, key.clone())));
+            let by_deadline = values
+                .filter_map(|(key, entry)| Some((removal_time(key, entry.deadline?), key.clone())));
             assert!(self.by_deadline.keys().eq(&by_deadline.collect::<BTreeSet<_>>()));
             let of_this_run =
                 self.entries.iter().any(|(_, entry)| entry.stale && entry.version > 0);

@@ -19,6 +19,15 @@ pub fn is_transient(key: &str) -> bool {
     key.starts_with(MESSAGE_PREFIX) && key != COUNT_KEY
 }
 
+/// When to remove a value, which can't be read after its `deadline` in any case. Transient ones go
+/// together once a second, or each would wake a thread on every member.
+pub(super) fn removal_time(key: &str, deadline: Instant) -> Instant {
+    if !is_transient(key) {
+        return deadline;
+    }
+    Instant::ZERO + Duration::from_secs(deadline.as_micros().div_ceil(1_000_000))
+}
+
 /// The transient entries that a copy lacks, although it has reached their versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Omitted {

@@ -62,7 +62,9 @@ impl Packer {
     /// A rumor carries only the ID of a renewed value. It carries a partial delta only if the whole
     /// delta wouldn't fit even in an empty datagram.
     pub fn for_rumors(room: usize) -> Self {
-        Packer { is_rumor: true, ..Packer::for_answers(room) }
+        let deltas = Vec::with_capacity(room);
+        let entries = Vec::with_capacity(room);
+        Packer { deltas, entries, is_rumor: true, ..Packer::for_answers(room) }
     }
 
     /// The deltas so far.

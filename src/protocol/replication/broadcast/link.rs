@@ -405,11 +405,12 @@ impl Link {
     /// Queues changes again if their acks are overdue.
     pub(super) fn handle_deadline(&mut self, cx: &mut Context) {
         let now = cx.now;
-        if self.next_deadline(cx).is_none_or(|due| now < due) {
-            return;
-        }
         if self.resume_at.take_if(|at| *at <= now).is_some() {
             self.queue.is_import_paused = false;
+        }
+        // This runs in every step, and no timeout is shorter than that delay.
+        if self.sent.front().is_none_or(|oldest| now - oldest.at < ACK_DELAY) {
+            return;
         }
         let before = cx.path_state(self.peer);
         for sent in &mut self.sent {

@@ -8,6 +8,40 @@ use grapevine_testkit::{ms, unchecked_sim};
 use super::*;
 
 #[test]
+fn messages_expire_together_instead_of_each_waking_every_member() {
+    let sim = &unchecked_sim(1);
+    let members = cluster(sim, 3);
+    let topic = Topic::new(&members[0].node, "news").unwrap();
+    for number in 0..200 {
+        topic.publish(&number).unwrap();
+        sim.run_for(ms(10));
+    }
+    sim.run_for(secs(52));
+    let [idle, expiring] = [(); 2].map(|()| {
+        let before = sim.engine().steps();
+        sim.run_for(secs(5));
+        sim.engine().steps() - before
+    });
+    assert!(expiring < idle + 30, "{expiring} steps, against {idle}");
+}
+
+#[test]
+fn message_takes_few_allocations() {
+    let sim = &unchecked_sim(1);
+    let members = cluster(sim, 3);
+    let topic = Topic::new(&members[0].node, "news").unwrap();
+    let allocations = allocation_counter::measure(|| {
+        for _ in 0..200 {
+            topic.publish(&"x".repeat(100)).unwrap();
+            sim.run_for(ms(5));
+        }
+    });
+    let each = allocations.count_total / (200 * 3);
+    println!("{each} allocations per member and message");
+    assert!(each <= 19);
+}
+
+#[test]
 fn watches_share_the_values_of_the_table() {
     let sim = &unchecked_sim(1);
     let members = cluster(sim, 1);
