@@ -46,6 +46,18 @@ pub fn unpredictable() -> u64 {
     crate::sync::unpredictable()
 }
 
+/// Like `recv_timeout`, but without yielding the CPU before it sleeps.
+///
+/// # Errors
+/// The same as `recv_timeout`.
+#[cfg(not(all(test, shuttle)))]
+pub fn receive<T>(
+    from: &crossbeam_channel::Receiver<T>,
+    timeout: std::time::Duration,
+) -> Result<T, crossbeam_channel::RecvTimeoutError> {
+    crate::sync::receive(from, timeout)
+}
+
 /// Returns whether a node runs in a simulation.
 pub fn is_simulated(node: &crate::node::Node) -> bool {
     node.threads().is_none()

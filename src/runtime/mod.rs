@@ -215,7 +215,8 @@ fn sleep_until_due(runtime: &Runtime, alarm: &Alarm, next: impl Fn(&Core) -> Ins
         if runtime.is_stopped() {
             return false;
         }
-        if runtime.now() >= due {
+        // After a wait, look again: a heartbeat has usually moved the deadline meanwhile.
+        if wait.is_zero() {
             return true;
         }
     }

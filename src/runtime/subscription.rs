@@ -295,7 +295,7 @@ impl<E: Published> Subscription<E> {
         let began = crate::sync::now();
         self.next(|| {
             let left = timeout.saturating_sub(crate::sync::now() - began);
-            self.receiver.recv_timeout(left)
+            crate::sync::receive(&self.receiver, left)
         })
     }
 

@@ -22,6 +22,17 @@ mod system {
     use std::hash::{BuildHasher, Hasher, RandomState};
     use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+    use crossbeam_channel::{RecvTimeoutError, Select};
+
+    /// Like `recv_timeout`, which yields the CPU four times before it sleeps or gives up. On a busy
+    /// host, the thread then waits behind all others, even once its message is there.
+    pub(crate) fn receive<T>(from: &Receiver<T>, timeout: Duration) -> Result<T, RecvTimeoutError> {
+        let mut select = Select::new();
+        select.recv(from);
+        let ready = select.select_timeout(timeout).map_err(|_| RecvTimeoutError::Timeout)?;
+        ready.recv(from).map_err(|_| RecvTimeoutError::Disconnected)
+    }
+
     #[inline]
     pub(crate) fn now() -> Instant {
         Instant::now()
@@ -69,8 +80,8 @@ mod system {
 pub(crate) use model::random;
 #[cfg(all(test, shuttle))]
 pub(crate) use model::{
-    AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering, Receiver, Sender, now, thread,
-    unbounded, unpredictable, uptime, wall_clock,
+    AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering, Receiver, Sender, now, receive,
+    thread, unbounded, unpredictable, uptime, wall_clock,
 };
 #[cfg(not(all(test, shuttle)))]
 pub(crate) use system::*;

@@ -29,22 +29,18 @@ impl Events {
     /// Waits for the next event. Returns `None` after the last one, or when `stop` is closed.
     pub fn next(&self, stop: &Receiver<()>) -> Option<EventLine> {
         while stop.try_recv() == Err(TryRecvError::Empty) {
-            let mut ready = Select::new();
+            let mut signals = vec![self.of_node.readable(), stop];
             // Service events are rare, so they can't starve node events.
             match self.of_services.as_ref().map(|events| (events, events.try_recv())) {
                 Some((_, Ok(ServiceEvent::Stopped) | Err(TryRecvError::Disconnected))) | None => {}
                 Some((_, Ok(event))) => return EventLine::of_service(event),
-                Some((events, Err(TryRecvError::Empty))) => _ = ready.recv(events.readable()),
+                Some((events, Err(TryRecvError::Empty))) => signals.push(events.readable()),
             }
             match self.of_node.try_recv() {
                 Ok(event @ Event::Stopped { .. }) => *self.last.lock() = Some(event),
                 Ok(event) => return Some(EventLine::of_node(event)),
                 Err(TryRecvError::Disconnected) => return self.after_the_node(),
-                Err(TryRecvError::Empty) => {
-                    ready.recv(self.of_node.readable());
-                    ready.recv(stop);
-                    ready.ready();
-                }
+                Err(TryRecvError::Empty) => wait_for_any(&signals),
             }
         }
         None
@@ -66,4 +62,16 @@ impl Events {
         next.and_then(EventLine::of_service)
             .or_else(|| self.last.lock().take().map(EventLine::Node))
     }
+}
+
+/// Sleeps until a channel has a signal or is closed, and takes that signal. `Select::ready` would
+/// yield the CPU first, which on a busy host puts this thread behind all others.
+pub fn wait_for_any(signals: &[&Receiver<()>]) {
+    let mut select = Select::new();
+    for signal in signals {
+        select.recv(signal);
+    }
+    let ready = select.select();
+    let signal = signals[ready.index()];
+    let _ = ready.recv(signal);
 }

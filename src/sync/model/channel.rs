@@ -56,6 +56,10 @@ impl<T> Sender<T> {
     }
 }
 
+pub(crate) fn receive<T>(from: &Receiver<T>, timeout: Duration) -> Result<T, RecvTimeoutError> {
+    from.recv_timeout(timeout)
+}
+
 impl<T> Receiver<T> {
     pub(crate) fn len(&self) -> usize {
         self.0.state.lock().queue.len()

@@ -10,7 +10,7 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Callable, NoReturn
 
 from ._streams import Stream
@@ -178,14 +178,23 @@ class Calls(Stream[Call]):
     def _serve(self, handler: Callable[[Call], Any], threads: int, tasks: int) -> None:
         is_async = inspect.iscoroutinefunction(handler)
         self._tasks = Tasks(self, tasks, is_async)
+        turn = threading.Lock()
+
+        def next_call() -> Call | None:
+            # If all threads polled the descriptor, each call would wake them all.
+            with turn:
+                return self.next(None)
+
         # For an `async def`, a thread only hands the calls to the loop.
         for _ in range(1 if is_async else threads):
-            start_thread(self._answer_all, handler, self._tasks)
+            start_thread(self._answer_all, iter(next_call, None), handler, self._tasks)
 
-    def _answer_all(self, handler: Callable[[Call], Any], tasks: Tasks) -> None:
+    def _answer_all(
+        self, calls: Iterator[Call], handler: Callable[[Call], Any], tasks: Tasks
+    ) -> None:
         # Under gevent this goes on in a forked child, where the source fails.
         with contextlib.suppress(Error):
-            for call in self:
+            for call in calls:
                 # A context per call, so that a handler's variables don't reach the next one.
                 contextvars.Context().run(_answer, call, handler, tasks)
         tasks.close()

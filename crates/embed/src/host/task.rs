@@ -122,7 +122,7 @@ impl<R: Send + 'static> Task<R> {
     /// Returns `Timeout` if the call is still running, or `Disconnected` if the result was already
     /// taken or the call panicked.
     pub fn recv_timeout(&self, timeout: Duration) -> Result<R, RecvTimeoutError> {
-        self.result.recv_timeout(timeout)
+        support::receive(&self.result, timeout)
     }
 
     fn start_within(

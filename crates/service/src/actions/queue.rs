@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::RecvTimeoutError;
-use grapevine::support::{PollSignal, whole_milliseconds};
+use grapevine::support::{PollSignal, receive, whole_milliseconds};
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
@@ -173,7 +173,7 @@ impl Queue {
             self.push(delivery, sender, if_full)?;
             (delivery.on_accepted)();
             let timeout = context.time_left().min(timeout.unwrap_or(Duration::MAX));
-            if let Ok(answer) = receiver.recv_timeout(timeout) {
+            if let Ok(answer) = receive(&receiver, timeout) {
                 return answer;
             }
             let failure = self.timeout_of(context, timeout);

@@ -11,7 +11,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Select, Sender, TryRecvError, bounded};
+use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
 use grapevine::{EventFilter, SharedEntry, Watch};
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -22,6 +22,7 @@ use crate::agent::requests::streams::Stream;
 use crate::agent::running::Agent;
 use crate::agent::state::ledger::MAX_KEY_BYTES;
 use crate::agent::state::resume::change_line;
+use crate::events::wait_for_any;
 use crate::lines::Writer;
 use crate::protocol::line;
 
@@ -108,12 +109,9 @@ impl ClientCopy {
             self.write(agent, 1)?;
             let changes: Vec<Receiver<()>> =
                 self.families.lock().values().flatten().map(|it| it.readable().clone()).collect();
-            let mut select = Select::new();
-            for channel in changes.iter().chain([client.gone(), end.readable(), &self.added.1]) {
-                select.recv(channel);
-            }
-            select.ready();
-            let _ = self.added.1.try_recv();
+            let mut signals = vec![client.gone(), end.readable(), &self.added.1];
+            signals.extend(&changes);
+            wait_for_any(&signals);
         }
         // The node may have stopped with changes that the client doesn't have yet.
         self.write(agent, MAX_AHEAD)
