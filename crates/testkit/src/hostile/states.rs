@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine::internals::{Faults, Handover, Instant, Intruder, Message, Outbox, Ping, Report};
+use grapevine::sim::Link;
 use grapevine::{Config, Limits, PeerAddr, Value};
 
 use super::peer;
@@ -33,6 +34,8 @@ fn small_limits() -> Limits {
 /// The delay of every datagram.
 const DELAY: Duration = Duration::from_micros(300);
 
+const SLOW_UPLINK: Link = Link::UNLIMITED.with_bytes_per_second(8_000).with_delay(ms(30));
+
 /// Half the default, so that a full map takes more datagrams than one request may have in flight.
 const MAX_DATAGRAM: usize = 700;
 
@@ -51,10 +54,19 @@ pub enum State {
     Full,
     /// It was paused for a minute.
     Resumed,
+    /// Its uplink is slow, and its peers are fetching large values from it.
+    SlowLink,
 }
 
-pub const STATES: [State; 6] =
-    [State::Fresh, State::Busy, State::InTransfer, State::Leaving, State::Full, State::Resumed];
+pub const STATES: [State; 7] = [
+    State::Fresh,
+    State::Busy,
+    State::InTransfer,
+    State::Leaving,
+    State::Full,
+    State::Resumed,
+    State::SlowLink,
+];
 
 /// A state, and the inputs that followed.
 pub struct Scene {
@@ -74,6 +86,13 @@ impl Scene {
         stage.prepare(state);
         let end = stage.net.now();
         let reached = stage.net.summary(stage.me);
+        if state == State::SlowLink {
+            // This comes last, because the recorded arrival times don't allow for that link.
+            stage.net.set_links(peer(7), SLOW_UPLINK, Link::UNLIMITED);
+            let remote = stage.start(7);
+            stage.net.run_for(secs(3));
+            stage.overload_uplink(remote);
+        }
         stage.sequel();
         let mut acts = std::mem::take(&mut *stage.acts.lock());
         // Datagrams are recorded when they are sent, and calls when they are made.
@@ -150,6 +169,9 @@ impl Stage {
         let acts = Acts::default();
         net.intrude(peer(200).socket_addr(), Wire(me.socket_addr(), acts.clone()));
         *net.faults() = Faults::NONE.with_delay(DELAY..DELAY);
+        if state == State::SlowLink {
+            net.set_links(me, SLOW_UPLINK, Link::UNLIMITED);
+        }
         let mut stage = Stage { net, config, me, others: Vec::new(), acts };
         if state != State::Fresh {
             stage.others = [1, 3, 4].map(|at| stage.start(at)).to_vec();
@@ -196,6 +218,7 @@ impl Stage {
             State::Leaving => self.act(self.me, Act::Leave),
             State::Full => self.fill(),
             State::Resumed => self.pause(),
+            State::SlowLink => self.overload_uplink(self.me),
         }
     }
 
@@ -224,6 +247,14 @@ impl Stage {
             member.is_some_and(|member| !member.map().has_all_values())
         };
         assert!(self.net.run_until(secs(10), is_half_way).is_some(), "a transfer begins");
+    }
+
+    /// Has a node write more than its link can carry to all of its peers.
+    fn overload_uplink(&mut self, at: PeerAddr) {
+        for round in 0..16 {
+            self.set(at, &format!("bulk{}", round % 3), Value::from_msgpack(vec![round; 3_900]));
+            self.net.run_for(ms(250));
+        }
     }
 
     fn fill(&mut self) {

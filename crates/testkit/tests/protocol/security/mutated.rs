@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use grapevine::Delivery;
-use grapevine::internals::Message;
+use grapevine::internals::{End, Message};
 use grapevine_testkit::hostile::input;
 use grapevine_testkit::hostile::mutation::Mutation;
 use grapevine_testkit::hostile::states::{STATES, Scene, State};
@@ -76,6 +76,26 @@ fn decoded_datagrams_are_encoded_as_they_were() {
     }
     assert_eq!(kinds.len(), 16, "only {kinds:?} were recorded, in {seen} datagrams");
     assert_eq!(tables.len(), 10, "{tables:?}");
+}
+
+#[test]
+fn slow_link_scene_has_the_messages_of_congestion_control() {
+    let mut seen = BTreeSet::new();
+    for datagram in Scene::new(State::SlowLink).sequel.iter().filter_map(|(_, act)| act.datagram())
+    {
+        let (header, message) = Message::decode(datagram).unwrap();
+        match message {
+            Message::Fetch(fetch) if fetch.limit.gap_micros > 0 => seen.insert("pacing gap"),
+            Message::Delta(delta)
+                if delta.fragment.end == End::Queued && delta.referral.is_some() =>
+            {
+                seen.insert("busy, with a referral")
+            }
+            Message::Report(report) if report.peer == header.sender => seen.insert("keepalive"),
+            _ => continue,
+        };
+    }
+    assert_eq!(seen.len(), 3, "{seen:?}");
 }
 
 #[test]
