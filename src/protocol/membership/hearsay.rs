@@ -38,23 +38,23 @@ pub(crate) enum SentAs {
 /// Whether a record may be a replay that would bring back a member, because this node has no later
 /// record to hold against it. It has either evicted that, or given up on the member while isolated.
 ///
-/// If such a member is alive, a comparison finds it, and that comes with a recent address token.
+/// An address token shows that a datagram is at most two hours old.
 pub(crate) fn may_be_replay(
     members: &Members,
     sender: &Sender,
     record: &Record,
     sent_as: SentAs,
 ) -> bool {
-    if sent_as == SentAs::Repair && sender.path.is_validated {
-        return false;
-    }
+    let is_recent = sender.path.is_validated;
     let generation = record.progress.generation;
     let Some(member) = members.get(record.peer) else {
-        return (1..=members.evicted_up_to).contains(&generation);
+        // If a member that old is alive, a comparison finds it.
+        let is_trusted = is_recent && sent_as == SentAs::Repair;
+        return !is_trusted && (1..=members.evicted_up_to).contains(&generation);
     };
-    member.is_out_of_reach()
-        && member.generation() == generation
-        && member.status() == record.status
+    let is_known = member.generation() == generation && member.status() == record.status;
+    // After an outage, the peers that are back tell of the others before they have new tokens.
+    is_known && member.is_out_of_reach() && !is_recent && !members.is_alive(sender.peer)
 }
 
 /// Believes a record that was just applied, if it is fresh.

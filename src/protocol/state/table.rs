@@ -88,6 +88,11 @@ impl Table {
         self.dropped_up_to.get(bucket_of(key)).is_some_and(|highest| timestamp <= *highest)
     }
 
+    /// Whether a tombstone from this time could have been displaced in another member's table.
+    pub(crate) fn has_many_tombstones_after(&self, time: u64) -> bool {
+        self.expiries.has_many_after(time) || self.deletions.has_many_after(time)
+    }
+
     /// The number of tombstones.
     pub fn tombstones(&self) -> usize {
         self.rows.len() - self.values.keys

@@ -42,6 +42,12 @@ impl Tombstones {
             || self.kept.first_key() <= Some(&rank(key, tombstone))
     }
 
+    /// Whether enough tombstones are later than this time to have displaced one. Half as many
+    /// count, because the other keys may have been written again since.
+    pub(super) fn has_many_after(&self, time: u64) -> bool {
+        self.kept.iter_after(&(time, Key::from(""))).nth(KEPT_EXPIRIES / 2).is_some()
+    }
+
     /// Adds a tombstone. Returns the key of one that is no longer among the newest.
     pub(super) fn insert(&mut self, key: &Key, tombstone: &SharedRecord) -> Option<Key> {
         self.len += 1;

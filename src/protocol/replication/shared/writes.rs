@@ -165,11 +165,15 @@ pub(super) fn may_have_outlived_tombstone(cx: &Context, item: &SharedItem<'_>) -
     if cx.table.get(item.key).is_some_and(|own| item.is(own)) {
         return false;
     }
-    // A node that was cut off may never have seen the tombstone, so only the age can tell.
-    let age = Duration::from_micros(cx.adjusted_wall_micros().abs_diff(item.timestamp));
-    let has_ttl = matches!(item.content, SharedContent::Record(_, Some(_)));
-    let is_tombstone_kept = !has_ttl && cx.table.rows().len() < KEPT_DELETIONS;
-    let may_have_missed_it = age >= spreading_time(cx) && !is_tombstone_kept;
+    // A node that was cut off may only have seen the tombstones that have displaced it.
+    let age = Duration::from_micros(cx.adjusted_wall_micros().saturating_sub(item.timestamp));
+    let may_have_missed_it = match item.content {
+        SharedContent::Record(_, Some(ttl)) => {
+            age >= ttl.saturating_add(spreading_time(cx))
+                && cx.table.has_many_tombstones_after(item.timestamp)
+        }
+        _ => age >= spreading_time(cx) && cx.table.tombstones() > KEPT_DELETIONS / 2,
+    };
     may_have_missed_it || cx.table.may_have_dropped(item.key, item.timestamp)
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use grapevine::internals::{KEPT_DELETIONS, KEPT_EXPIRIES, Message, Status};
 use grapevine::{EventFilter, Limits, SetOptions, Topic};
 use grapevine_testkit::forge::records;
-use grapevine_testkit::nodes::live_peers;
+use grapevine_testkit::nodes::{is_whole, live_peers};
 use grapevine_testkit::recorder::replay;
 use grapevine_testkit::{ms, unchecked_sim, with};
 
@@ -138,6 +138,40 @@ fn only_peer_stays_forgotten_when_its_whole_life_is_replayed() {
     sim.run_for(secs(2 * 3_600));
     replay(sim, &recording);
     assert_eq!(live_peers(&members[0].node), []);
+}
+
+/// The precautions against replays must not make the members wait for comparisons.
+#[test]
+#[ignore = "slow"]
+fn rumors_bring_members_back_after_everyone_was_isolated() {
+    let time = |seed| {
+        let sim = &unchecked_sim(seed);
+        let nodes = start_all(sim, 30, builder);
+        for node in &nodes {
+            sim.isolate(node.addr());
+        }
+        sim.run_for(secs(30));
+        sim.heal();
+        let began = sim.elapsed();
+        while !is_whole(&nodes) && sim.elapsed() < began + TIMEOUT {
+            sim.run_for(ms(100));
+        }
+        sim.elapsed() - began
+    };
+    let mean = (0..12).map(time).sum::<Duration>() / 12;
+    println!("{mean:?}");
+    assert!(mean < ms(2_300));
+}
+
+#[test]
+fn write_from_a_slow_clock_is_not_fetched_while_no_tombstone_can_be_missing() {
+    let sim = &unchecked_sim(1);
+    let members = cluster(sim, 2);
+    let writer = Member::new(sim.start_with_clock(builder(2), -90_000).unwrap());
+    sim.run_for(secs(5));
+    writer.shared.set_with(KEY, "admin", SetOptions::new().ttl(secs(60))).unwrap();
+    writer.node.stop();
+    converge(sim, &members, KEY, Some("admin"));
 }
 
 fn is_rumor_of_life(datagram: &[u8]) -> bool {
