@@ -111,18 +111,17 @@ impl PathState {
         let sample = sample.min(MAX_TIMEOUT);
         let is_lossy = self.is_lossy();
         let was_congested = self.is_congested(now);
-        let was_fresh = self.is_fresh(now);
-        let delay = self.delay.get_or_insert_with(|| {
+        if !self.is_fresh(now) {
+            // After a quiet spell, the earlier samples say nothing about the queue.
             self.rtt = RttEstimator::UNKNOWN;
-            DelayFilter::new(now, sample)
-        });
+        }
+        let delay = self.delay.get_or_insert_with(|| DelayFilter::new(now, sample));
         let queued = delay.sample(now, sample);
         let min_rtt = delay.min_rtt();
-        // A queue that this node causes drains now and then, but is about to fill again.
-        if !was_congested {
-            // After a quiet spell, the earlier samples no longer count.
-            let longest = if was_fresh { delay.longest() } else { sample };
-            self.rtt.limit_to(now, longest);
+        // Quick answers on a LAN mean that a busy host has recovered. The queue of a full link also
+        // drains now and then, but is about to fill again.
+        if min_rtt <= LOCAL_RTT && !was_congested {
+            self.rtt.limit_to(now, delay.longest());
         }
         self.rtt.sample(now, sample);
 
@@ -525,16 +524,25 @@ mod tests {
     }
 
     #[test]
-    fn timeout_follows_three_quicker_answers_in_a_row() {
+    fn timeout_follows_three_quicker_answers_in_a_row_on_a_lan() {
         let mut path_state = PathState::new(RttEstimator::UNKNOWN, Instant::ZERO);
         let mut now = Instant::ZERO;
-        let timeouts = [700, 700, 30, 30, 30, 1, 1, 1].map(|rtt| {
+        let timeouts = [1, 700, 30, 30, 30, 1, 1, 1].map(|rtt| {
             now = now + ms(100);
             path_state.sample(now, ms(rtt));
             path_state.timeout(Duration::ZERO, 0)
         });
-        assert!(timeouts[3] > ms(700), "{timeouts:?}");
+        assert!(timeouts[3] > ms(500), "{timeouts:?}");
         assert_eq!([timeouts[4], timeouts[7]], [ms(90), ms(21)]);
+    }
+
+    #[test]
+    fn first_sample_after_a_quiet_spell_counts_alone() {
+        let mut path_state = PathState::new(RttEstimator::UNKNOWN, Instant::ZERO);
+        for (at, rtt) in [(1_000, 50), (10_000, 700), (20_000, 50)] {
+            path_state.sample(Instant::ZERO + ms(at), ms(rtt));
+            assert_eq!(path_state.rtt(), ms(rtt));
+        }
     }
 
     #[test]
