@@ -471,6 +471,7 @@ impl Core {
         }
         let peer = sender.peer;
         self.observers.handle_heartbeat(cx, peer, heartbeat);
+        self.rtt_check.handle_heartbeat(cx, peer);
         self.name_conflicts.handle_heartbeat(cx, peer);
         self.joiner.handle_heartbeat(cx, peer, heartbeat);
         self.repair.handle_heartbeat(cx, sender, heartbeat, self.joiner.is_joining());

@@ -64,6 +64,15 @@ impl RttCheck {
         }
     }
 
+    /// Gets a newcomer its first sample, even if it has nothing to fetch. Until then, it would have
+    /// to wait long before it repeats a probe.
+    pub(crate) fn handle_heartbeat(&mut self, cx: &mut Context, peer: PeerAddr) {
+        let has_measured = !cx.rtt.smoothed().is_zero();
+        if !has_measured && self.pending.is_empty() && cx.members.doubted().next().is_some() {
+            self.ping(cx, peer);
+        }
+    }
+
     pub(crate) fn handle_ping(&mut self, cx: &mut Context, peer: PeerAddr, ping: Ping) {
         let is_answered = |it: &Check| ping.is_answer && it.id == ping.id && it.peer == peer;
         if let Some(index) = self.pending.iter().position(is_answered) {

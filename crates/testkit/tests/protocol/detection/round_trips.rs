@@ -102,19 +102,21 @@ fn lost_probe_costs_a_join_one_ordinary_retry() {
     newcomer.wait_joined(secs(0.3)).unwrap();
 }
 
-/// It is found by the others and has nothing to fetch, so its first RTT sample is an ack.
+/// It is found by the others and has nothing to fetch, so only a ping gives it an RTT sample.
 #[test]
 fn lost_probe_costs_a_restarted_seed_one_ordinary_retry() {
-    let sim = unchecked_sim(1);
-    let unnamed = |number| at(number).seed(addr(0));
-    let nodes = start_all(&sim, 12, unnamed);
-    nodes[0].stop();
-    sim.run_for(secs(20.0));
-    sim.cut(&[addr(0).into()], &[addr(11).into()]);
-    let seed = sim.start(unnamed(0)).unwrap();
-    assert!(sim.run_until(secs(10.0), || live_peers(&seed).len() == 10));
-    sim.heal();
-    assert!(sim.run_until(secs(0.3), || live_peers(&seed).len() == 11));
+    for run in 0..6 {
+        let sim = unchecked_sim(run);
+        let unnamed = |number| at(number).seed(addr(0));
+        let nodes = start_all(&sim, 12, unnamed);
+        nodes[0].stop();
+        sim.run_for(secs(20.0));
+        sim.cut(&[addr(0).into()], &[addr(11).into()]);
+        let seed = sim.start(unnamed(0)).unwrap();
+        assert!(sim.run_until(secs(10.0), || live_peers(&seed).len() == 10));
+        sim.heal();
+        assert!(sim.run_until(secs(0.3), || live_peers(&seed).len() == 11));
+    }
 }
 
 /// One member is paused for 1.5 s while another one writes. A third one crashes after `quiet`.
