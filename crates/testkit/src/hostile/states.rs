@@ -87,11 +87,15 @@ impl Scene {
         let end = stage.net.now();
         let reached = stage.net.summary(stage.me);
         if state == State::SlowLink {
-            // This comes last, because the recorded arrival times don't allow for that link.
-            stage.net.set_links(peer(7), SLOW_UPLINK, Link::UNLIMITED);
-            let remote = stage.start(7);
-            stage.net.run_for(secs(3));
-            stage.overload_uplink(remote);
+            // This comes last, because the recorded arrival times don't allow for those links.
+            // Each of these members serves one peer, and turns the others away.
+            for at in [7, 8, 10] {
+                stage.net.set_links(peer(at), SLOW_UPLINK, Link::UNLIMITED);
+                let remote = stage.start(at);
+                stage.net.run_for(secs(3));
+                stage.overload_uplink(remote);
+                stage.net.crash(remote);
+            }
         }
         stage.sequel();
         let mut acts = std::mem::take(&mut *stage.acts.lock());
