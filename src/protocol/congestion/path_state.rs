@@ -111,16 +111,19 @@ impl PathState {
         let sample = sample.min(MAX_TIMEOUT);
         let is_lossy = self.is_lossy();
         let was_congested = self.is_congested(now);
-        if !self.is_fresh(now) {
-            // After a quiet spell, the earlier samples say nothing about the queue.
+        let was_quiet = !self.is_fresh(now);
+        // After a quiet spell, a sample that doesn't fit the estimate replaces it.
+        if self.delay.is_none() || (was_quiet && sample > self.rtt.timeout()) {
             self.rtt = RttEstimator::UNKNOWN;
         }
         let delay = self.delay.get_or_insert_with(|| DelayFilter::new(now, sample));
         let queued = delay.sample(now, sample);
         let min_rtt = delay.min_rtt();
-        // Quick answers on a LAN mean that a busy host has recovered. The queue of a full link also
-        // drains now and then, but is about to fill again.
-        if min_rtt <= LOCAL_RTT && !was_congested {
+        if was_quiet {
+            self.rtt.limit_to(now, sample);
+        } else if min_rtt <= LOCAL_RTT && !was_congested {
+            // Quick answers on a LAN mean that a busy host has recovered. The queue of a full link
+            // also drains now and then, but is about to fill again.
             self.rtt.limit_to(now, delay.longest());
         }
         self.rtt.sample(now, sample);
@@ -539,10 +542,19 @@ mod tests {
     #[test]
     fn first_sample_after_a_quiet_spell_counts_alone() {
         let mut path_state = PathState::new(RttEstimator::UNKNOWN, Instant::ZERO);
-        for (at, rtt) in [(1_000, 50), (10_000, 700), (20_000, 50)] {
+        for (at, rtt) in [(1_000, 1), (10_000, 60), (20_000, 1)] {
             path_state.sample(Instant::ZERO + ms(at), ms(rtt));
             assert_eq!(path_state.rtt(), ms(rtt));
         }
+    }
+
+    #[test]
+    fn timeout_of_a_steady_path_settles_even_with_rare_samples() {
+        let mut path_state = PathState::new(RttEstimator::UNKNOWN, Instant::ZERO);
+        for minute in 1..20 {
+            path_state.sample(Instant::ZERO + ms(60_000 * minute), ms(100));
+        }
+        assert_eq!(path_state.timeout(Duration::ZERO, 0), ms(120));
     }
 
     #[test]
