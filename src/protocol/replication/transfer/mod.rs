@@ -652,8 +652,26 @@ fn lacks(cx: &Context, owner: PeerAddr, progress: &Progress) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::member::MemberState;
     use crate::protocol::congestion::Flight;
+    use crate::protocol::membership;
     use crate::protocol::state::ValueId;
+
+    #[test]
+    fn transfer_does_not_wait_for_room_at_a_silent_server_that_has_left() {
+        let cx = &mut Context::with_peers(2);
+        let [owner, other] = [0, 1].map(|index| cx.members.alive()[index]);
+        membership::report(cx, owner, MemberState::Left, None);
+        let path_state = cx.path_state_mut(owner);
+        path_state.requested = path_state.room();
+        while !path_state.is_silent() {
+            path_state.timed_out(Instant::ZERO, Instant::ZERO);
+        }
+        let mut transfers = Transfers::default();
+        let entries = EntriesTransfer::new(vec![(owner, 5)], Scope::All, true);
+        transfers.begin(cx, Target::Entries(entries), cx.path_to(owner), cx.now);
+        assert!(transfers.running[0].requests.has_asked(other));
+    }
 
     #[test]
     fn large_values_leave_room_for_entries() {

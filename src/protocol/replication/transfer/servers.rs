@@ -80,13 +80,20 @@ pub(super) fn next(
     if is_owners_turn { Some(cx.path_to(owner)) } else { random(cx, server) }
 }
 
-/// Turns to the owner rather than wait for room at a server that has stopped answering, where the
-/// transfers would time out one after the other.
-pub(super) fn avoid_silent(cx: &Context, transfer: &mut Transfer) {
+/// Turns to someone else rather than wait for room at a server that has stopped answering, where
+/// the transfers would time out one after the other.
+pub(super) fn avoid_silent(cx: &mut Context, transfer: &mut Transfer) {
     let server = transfer.server.peer();
-    let is_stuck = cx.path_state(server).is_silent() && Requests::room(cx, server) == 0;
-    if is_stuck && let Some(owner) = transfer.owner().filter(|it| is_answering(cx, *it)) {
-        transfer.server = cx.path_to(owner);
+    if !cx.path_state(server).is_silent() || Requests::room(cx, server) > 0 {
+        return;
+    }
+    let other = match transfer.owner() {
+        Some(owner) if is_answering(cx, owner) => Some(cx.path_to(owner)),
+        _ if !cx.members.is_alive(server) => random(cx, server),
+        _ => None,
+    };
+    if let Some(other) = other {
+        transfer.server = other;
     }
 }
 
