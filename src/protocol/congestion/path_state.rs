@@ -112,14 +112,14 @@ impl PathState {
         let is_lossy = self.is_lossy();
         let was_congested = self.is_congested(now);
         let was_quiet = !self.is_fresh(now);
-        // After a quiet spell, a sample that doesn't fit the estimate replaces it.
-        if self.delay.is_none() || (was_quiet && sample > self.rtt.timeout()) {
+        let delay = self.delay.get_or_insert_with(|| {
             self.rtt = RttEstimator::UNKNOWN;
-        }
-        let delay = self.delay.get_or_insert_with(|| DelayFilter::new(now, sample));
+            DelayFilter::new(now, sample)
+        });
         let queued = delay.sample(now, sample);
         let min_rtt = delay.min_rtt();
         if was_quiet {
+            // The earlier samples describe a queue that has drained.
             self.rtt.limit_to(now, sample);
         } else if min_rtt <= LOCAL_RTT && !was_congested {
             // Quick answers on a LAN mean that a busy host has recovered. The queue of a full link
@@ -540,9 +540,9 @@ mod tests {
     }
 
     #[test]
-    fn first_sample_after_a_quiet_spell_counts_alone() {
+    fn quick_answer_after_a_quiet_spell_counts_alone() {
         let mut path_state = PathState::new(RttEstimator::UNKNOWN, Instant::ZERO);
-        for (at, rtt) in [(1_000, 1), (10_000, 60), (20_000, 1)] {
+        for (at, rtt) in [(1_000, 60), (10_000, 1)] {
             path_state.sample(Instant::ZERO + ms(at), ms(rtt));
             assert_eq!(path_state.rtt(), ms(rtt));
         }

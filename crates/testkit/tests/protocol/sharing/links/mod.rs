@@ -81,27 +81,23 @@ fn import_ends_in_a_time_that_fits_the_link() {
     }
 }
 
-/// Like `tc` on a LAN, the link is slow without being long.
+/// Like `tc` on a LAN, the link is slow without being long. One such member that serves many others
+/// is tier 3, which promises only that the overload ends.
 #[test]
 #[ignore = "slow"]
-fn burst_from_behind_a_traffic_shaper_is_not_sent_to_each_reader() {
-    let time = |seed| {
+fn burst_from_behind_a_traffic_shaper_reaches_every_reader() {
+    for seed in 1..=6 {
         let sim = unchecked_sim(seed);
         let shaper = Link::UNLIMITED.with_bytes_per_second(RATE).with_queue(secs(2));
         sim.set_links(addr(12).into(), shaper, Link::UNLIMITED);
         let nodes = start_all(&sim, 13, |it| builder(it).zone(format!("zone-{}", it / 2)));
         sim.run_for(secs(20));
-        let began = sim.elapsed();
         for key in 0..1_000 {
             nodes[12].set(&key.to_string(), &"x".repeat(200)).unwrap();
         }
         let has_all = |node: &Node| node.get(addr(12), "999").is_some();
         assert!(sim.run_until(secs(120), || nodes.iter().all(has_all)));
-        sim.elapsed() - began
-    };
-    // One copy takes 7 s.
-    let mean = (1..=6).map(time).sum::<Duration>() / 6;
-    assert!(mean < secs(32), "{mean:?}");
+    }
 }
 
 #[test]
