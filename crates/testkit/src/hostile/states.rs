@@ -6,7 +6,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine::internals::{Faults, Handover, Instant, Intruder, Message, Outbox, Ping, Report};
+use grapevine::internals::{
+    DeltaMessage, End, Faults, Fragment, Handover, Instant, Intruder, Message, Outbox, Ping, Report,
+};
 use grapevine::sim::Link;
 use grapevine::{Config, Limits, PeerAddr, Value};
 
@@ -87,15 +89,11 @@ impl Scene {
         let end = stage.net.now();
         let reached = stage.net.summary(stage.me);
         if state == State::SlowLink {
-            // This comes last, because the recorded arrival times don't allow for those links.
-            // Each of these members serves one peer, and turns the others away.
-            for at in [7, 8, 10] {
-                stage.net.set_links(peer(at), SLOW_UPLINK, Link::UNLIMITED);
-                let remote = stage.start(at);
-                stage.net.run_for(secs(3));
-                stage.overload_uplink(remote);
-                stage.net.crash(remote);
-            }
+            // This comes last, because the recorded arrival times don't allow for that link.
+            stage.net.set_links(peer(7), SLOW_UPLINK, Link::UNLIMITED);
+            let remote = stage.start(7);
+            stage.net.run_for(secs(3));
+            stage.overload_uplink(remote);
         }
         stage.sequel();
         let mut acts = std::mem::take(&mut *stage.acts.lock());
@@ -289,7 +287,8 @@ impl Stage {
         self.net.run_for(secs(0));
     }
 
-    /// Records messages that only a waiting application or a late heartbeat would cause.
+    /// Records messages that only a waiting application, a late heartbeat or a lost race for a slow
+    /// link would cause.
     fn send_rare_kinds(&mut self, sender: PeerAddr) {
         let forger =
             Forger { sender, generation: self.net.core(sender).generation(), ..Forger::new() };
@@ -300,6 +299,11 @@ impl Stage {
                 is_answer: false,
                 wants_relay: true,
                 failed_ago: Some(crate::secs(1)),
+            }),
+            Message::Delta(DeltaMessage {
+                fragment: Fragment { id: 0, sequence: 0, end: End::Queued },
+                deltas: &[],
+                referral: Some(peer(1)),
             }),
             Message::Report(Report { peer: peer(1), counter: 9, age: ms(500) }),
         ] {

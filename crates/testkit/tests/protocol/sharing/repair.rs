@@ -14,9 +14,9 @@ use super::*;
 #[test]
 fn member_that_is_always_busy_does_not_hold_up_other_comparisons() {
     let sim = &unchecked_sim(1);
-    let members = cluster(sim, 3);
-    let [reader, writer, faulty] = &members[..] else { unreachable!() };
-    writer.shared.set("color", "green").unwrap();
+    let members = cluster(sim, 2);
+    let [reader, faulty] = &members[..] else { unreachable!() };
+    reader.shared.set("color", "green").unwrap();
     sim.run_for(secs(5));
     let generation = |member: &Member| with_core(&member.node, |core, _| core.generation());
     let forger = Forger {
@@ -25,13 +25,13 @@ fn member_that_is_always_busy_does_not_hold_up_other_comparisons() {
         receiver: generation_hash(reader.node.addr(), generation(reader)),
         ..Forger::new()
     };
-    sim.isolate(writer.node.addr());
     sim.engine().intrude(forger.addr(), AlwaysBusy { forger, next: Instant::ZERO });
     sim.run_for(secs(30));
-    // No rumor can bring this write, because its writer has no peers now.
+    // No rumor brings a write from before its writer had any peers.
+    let writer = Member::join(sim, at(2));
     writer.shared.set("mode", "fast").unwrap();
     sim.run_for(secs(1));
-    sim.heal();
+    sim.engine().begin_join(addr(2).into(), &[addr(0).to_string()]).unwrap();
     assert!(sim.run_until(TIMEOUT, || reader.get("mode").is_some()));
 }
 
