@@ -347,7 +347,7 @@ impl Engine {
             self.with_news.insert(at);
         }
         for line in out.log.drain(..) {
-            self.trace.line(now, at, &line.text);
+            self.trace.log(now, at, &line);
         }
         for event in out.events.drain(..) {
             self.trace.event(now, at, &event);

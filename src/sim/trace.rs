@@ -9,6 +9,7 @@ use siphasher::sip::SipHasher13;
 use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
+use crate::protocol::LogLine;
 use crate::protocol::wire::Message;
 use crate::sim::Engine;
 
@@ -44,7 +45,14 @@ impl Trace {
         }
     }
 
-    /// Adds a log message, an action on a machine or a network change.
+    /// Adds a log message. It isn't hashed, so that neither the level nor the wording matters.
+    pub(super) fn log(&mut self, now: Instant, at: PeerAddr, line: &LogLine) {
+        if let Some(text) = &mut self.text {
+            let _ = writeln!(text, "{} {at} {}", Time(now), line.text);
+        }
+    }
+
+    /// Adds an action on a machine or a network change.
     pub(super) fn line(&mut self, now: Instant, at: impl Display, what: impl Display) {
         let line = format!("{} {at} {what}\n", Time(now));
         self.hash.write(line.as_bytes());

@@ -75,6 +75,8 @@ struct Totals {
     runs: u64,
     failed_runs: u64,
     steps: u64,
+    /// The sum of the runs' hashes, which a refactoring must leave unchanged.
+    trace_hash: u64,
     simulated: Duration,
     /// The longest time until all nodes agreed, with its seed.
     slowest: (Duration, u64),
@@ -129,6 +131,7 @@ fn report(options: &Options, totals: &Totals) -> ExitCode {
     println!("all nodes agreed at most {slowest:.1?} after the faults had ended (seed {seed})");
     let hours = totals.simulated.as_secs_f64() / 3_600.0;
     println!("{} runs, {hours:.1} h of virtual time, {} steps", totals.runs, totals.steps);
+    println!("trace hash {:016x}", totals.trace_hash);
     for (rule, seeds) in &totals.broken {
         println!("\nFAILED: {rule} in {} runs: {}", seeds.len(), joined(seeds.iter().take(12)));
         println!("  {}", options.command(seeds[0]));
@@ -264,6 +267,7 @@ impl Options {
 impl Totals {
     fn add(&mut self, seed: u64, outcome: &Outcome) {
         self.runs += 1;
+        self.trace_hash = self.trace_hash.wrapping_add(outcome.trace_hash);
         self.steps += outcome.steps;
         self.simulated += outcome.simulated;
         self.slowest = self.slowest.max((outcome.settled, seed));
