@@ -325,10 +325,9 @@ impl Pull {
     /// Ends the last request if its answer is finished or overdue.
     pub(super) fn handle_deadline(&mut self, cx: &mut Context) {
         if self.deadline().is_some_and(|deadline| deadline <= cx.now) {
-            self.failures =
-                if self.requests.has_progressed() { 0 } else { self.failures.saturating_add(1) };
-            let is_worth_trying = self.requests.end(cx);
-            self.has_given_up = !is_worth_trying;
+            let ended = self.requests.end(cx);
+            self.failures = if ended.has_progressed { 0 } else { self.failures.saturating_add(1) };
+            self.has_given_up = ended.is_last_attempt();
         }
     }
 

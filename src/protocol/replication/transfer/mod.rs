@@ -8,6 +8,7 @@ mod assembly;
 mod entries;
 mod join_sources;
 mod missing;
+mod outcome;
 mod requests;
 mod value;
 mod running;
@@ -33,6 +34,7 @@ pub(crate) use assembly::Assembly;
 use entries::{EntriesTransfer, Scope};
 use join_sources::JoinSources;
 use missing::{MissingEntries, MissingValues};
+use outcome::{Ended, Outcome, Queued};
 pub(crate) use requests::Requests;
 use running::{Share, Step, Target, Transfer};
 pub(crate) use value::ValueKey;
@@ -360,14 +362,14 @@ impl Transfers {
         }
     }
 
-    /// Learns from the last request of a transfer. Returns whether another one is worth trying.
-    fn end_request(&mut self, cx: &mut Context, transfer: &mut Transfer) -> bool {
+    /// Learns from the last request of a transfer.
+    fn end_request(&mut self, cx: &mut Context, transfer: &mut Transfer) -> Ended {
         self.has_changed = true;
         let requests = &mut transfer.requests;
         if requests.is_pending() && requests.has_timed_out() {
             cx.stats.retries += 1;
         }
-        if requests.has_failed() && requests.is_unanswered() {
+        if requests.failures() > 0 && requests.outcome() == Outcome::Silent {
             self.interrupted = cx.now;
         }
         requests.end(cx)
@@ -375,8 +377,8 @@ impl Transfers {
 
     /// Lines a transfer up for its next request, switching to `server` if one is given.
     fn go_on(&mut self, cx: &mut Context, mut transfer: Transfer, server: Option<Path>) {
-        let is_worth_trying = self.end_request(cx, &mut transfer);
-        if !is_worth_trying {
+        let ended = self.end_request(cx, &mut transfer);
+        if ended.is_last_attempt() {
             if let Some(name) = transfer.name() {
                 self.values.remove(&name.owner);
             }
@@ -389,14 +391,14 @@ impl Transfers {
         // Values that wait in the same line follow this one. If it is arriving, they let it finish,
         // because only a whole value can be read or passed on. If it leaves a busy or silent
         // server, they needn't each find that out for themselves.
-        let requests = &transfer.requests;
-        let is_leading =
-            requests.has_progressed() || requests.is_queued() || requests.is_unanswered();
+        let is_leading = ended.has_progressed
+            || ended.queued == Queued::Still
+            || ended.outcome == Outcome::Silent;
         let follows = |other: &mut Transfer| is_leading && other.waits_with(&transfer);
         let mut followers: Vec<Transfer> = self.running.extract_if(.., follows).collect();
         let missing = transfer.name().and_then(|name| self.values.get_mut(&name.owner));
         let source = missing.map(|missing| &mut missing.source);
-        let next = || servers::next(cx, &mut transfer, source, self.join_sources.as_mut());
+        let next = || servers::next(cx, &mut transfer, ended, source, self.join_sources.as_mut());
         if let Some(server) = server.or_else(next) {
             transfer.server = server;
             for follower in &mut followers {
@@ -483,7 +485,7 @@ impl Transfers {
                 }
                 // The value is waiting for its entry, which usually comes with the next rumor.
                 Some(max_version) => {
-                    let has_waited = requests.has_failed();
+                    let has_waited = requests.failures() > 0;
                     requests.wait_for_data(cx, peer);
                     if has_waited {
                         let ValueKey { owner, generation, .. } = value.name;
@@ -639,8 +641,11 @@ fn waits_for_join(cx: &Context, owner: PeerAddr) -> bool {
 
 fn in_flight<'a>(transfers: impl Iterator<Item = &'a Transfer>) -> usize {
     // A promise may take seconds, and mustn't keep other values from beginning meanwhile.
-    let lent = |transfer: &Transfer| usize::from(transfer.requests.is_promised()) * ROOM_TO_BEGIN;
-    transfers.map(|it| it.requests.in_flight().saturating_sub(lent(it))).sum()
+    let count = |requests: &Requests| match requests.outcome() {
+        Outcome::Promised => requests.in_flight().saturating_sub(ROOM_TO_BEGIN),
+        _ => requests.in_flight(),
+    };
+    transfers.map(|transfer| count(&transfer.requests)).sum()
 }
 
 /// Whether a copy with this progress has entries that are missing here.

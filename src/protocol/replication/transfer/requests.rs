@@ -11,15 +11,11 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::congestion::{Delays, Delivery, PathState};
 use crate::protocol::context::Context;
+use crate::protocol::replication::transfer::outcome::{Ended, MAX_FAILURES, Outcome, Queued};
 use crate::protocol::wire::{
     AnswerLimit, End, Fragment, MAX_GAP_MICROS, MAX_SITE, SAFE_DATAGRAM, generation_hash, seed_hash,
 };
 
-/// A transfer gives up after this many consecutive requests without progress. It also accepts late
-/// answers to this many earlier requests.
-const MAX_ATTEMPTS: u32 = 10;
-/// A transfer stops relying on a server's promises after this many in a row.
-const MAX_PROMISES: u32 = 3;
 /// A transfer tries larger datagrams once it has received this many.
 const LONG_TRANSFER: usize = 64;
 /// Data that is still on its way to the server gets this many of the cluster's timeouts.
@@ -57,8 +53,8 @@ struct Answer {
     is_useful: bool,
     /// Whether the server does not have the data, or has rejected the request.
     is_refused: bool,
-    /// Whether the server will send the data as soon as it has it.
-    is_promised: bool,
+    /// Whether the data will come without another request.
+    is_expected: bool,
     /// Whether the server has the data, but is serving another member or has no send budget.
     is_queued: bool,
 }
@@ -115,7 +111,7 @@ pub(crate) struct Requests {
     /// The number of datagrams in all answers so far.
     received: usize,
     /// The number of consecutive requests without progress.
-    attempts: u32,
+    failures: u32,
     /// The number of consecutive requests that were answered with a promise.
     promises: u32,
     /// The requests whose answers are still accepted, latest first.
@@ -142,7 +138,7 @@ impl Requests {
     ) -> (u32, AnswerLimit) {
         let now = cx.now;
         let id = cx.next_request();
-        self.accepted.truncate(MAX_ATTEMPTS as usize);
+        self.accepted.truncate(MAX_FAILURES as usize);
         self.accepted.push_front(Request { id, server, sent: Some(now) });
         self.answer = Answer::default();
 
@@ -158,7 +154,7 @@ impl Requests {
         path_state.requested += reserved;
         self.pending =
             Some(Pending { server, sent: now, datagrams, gap, reserved, delivered, alongside });
-        self.deadline = now + path_state.timeout(Duration::ZERO, self.attempts);
+        self.deadline = now + path_state.timeout(Duration::ZERO, self.failures);
 
         let largest = if self.mtu == Mtu::Large { usize::MAX } else { SAFE_DATAGRAM };
         let size = cx.config.max_datagram.min(largest) as u16;
@@ -178,10 +174,10 @@ impl Requests {
             alongside: 0,
         };
         self.pending.get_or_insert(idle);
-        self.answer = Answer { is_promised: true, ..Answer::default() };
+        self.answer = Answer { is_expected: true, ..Answer::default() };
         let upstream = cx.rtt.timeout() * UPSTREAM_HOPS;
         self.deadline =
-            cx.now + cx.path_state(server).timeout(upstream, self.attempts.max(self.promises));
+            cx.now + cx.path_state(server).timeout(upstream, self.failures.max(self.promises));
     }
 
     /// Whether a request has begun, and not ended yet.
@@ -342,34 +338,50 @@ impl Requests {
         }
     }
 
-    /// Learns from the pending request, which is over. Returns whether to try another one.
-    pub(crate) fn end(&mut self, cx: &mut Context) -> bool {
+    /// Ends the pending request, and learns from it.
+    pub(crate) fn end(&mut self, cx: &mut Context) -> Ended {
         self.release(cx);
-        let Some(pending) = self.pending.take() else { return true };
+        if let Some(pending) = self.pending.take() {
+            self.learn(cx, &pending);
+        }
+        let queued = match self.answer {
+            Answer { is_queued: false, .. } => Queued::No,
+            Answer { count: 0, .. } => Queued::Still,
+            _ => Queued::Earlier,
+        };
+        Ended {
+            outcome: self.outcome(),
+            queued,
+            has_progressed: self.answer.is_useful,
+            failures: self.failures,
+            promises: self.promises,
+        }
+    }
+
+    fn learn(&mut self, cx: &mut Context, pending: &Pending) {
         if self.is_queued() {
             // The server has the data and is just busy. Other members may have had nothing to offer
             // in the meantime, but giving up because of that would discard the pieces received so
             // far.
-            self.attempts = 0;
-            return true;
+            self.failures = 0;
+            return;
         }
-        let is_promised = self.is_promised();
+        let is_promised = self.outcome() == Outcome::Promised;
         self.promises = if is_promised { self.promises.saturating_add(1) } else { 0 };
-        self.attempts = if self.answer.is_useful || is_promised { 0 } else { self.attempts + 1 };
+        self.failures = if self.answer.is_useful || is_promised { 0 } else { self.failures + 1 };
         self.received = self.received.saturating_add(self.answer.count);
         self.mtu = self.next_mtu();
         let now = cx.now;
         let path_state = cx.path_state_mut(pending.server);
         if let Some(delays) = self.answer.delays {
             path_state.answered_in_time(now);
-            path_state.answered(&self.delivery(&pending, path_state.delivered, delays));
+            path_state.answered(&self.delivery(pending, path_state.delivered, delays));
             if path_state.is_congested(now) && self.answer.count > 1 {
                 cx.downlink_full_until = now + path_state.congestion_cycle();
             }
-        } else if self.is_unanswered() && self.deadline <= now {
+        } else if self.outcome() == Outcome::Silent && self.deadline <= now {
             path_state.timed_out(now, pending.sent);
         }
-        self.attempts < MAX_ATTEMPTS
     }
 
     /// Describes the last answer. The path has `delivered` this many datagrams in all.
@@ -416,7 +428,7 @@ impl Requests {
         let answer = &self.answer;
         // One missing answer most likely means that the request was lost.
         let has_lost_large = if answer.count == 0 {
-            self.attempts > 1 && !answer.is_promised && !answer.is_refused
+            self.failures > 1 && !answer.is_expected && !answer.is_refused
         } else {
             // The server may have had no use for large ones, so a little loss proves nothing.
             answer.count * 2 <= answer.sent && !answer.has_large
@@ -428,20 +440,23 @@ impl Requests {
         }
     }
 
-    /// Whether the whole answer has arrived, and the server has nothing more.
-    pub(super) fn is_complete(&self) -> bool {
-        self.answer.is_whole() && self.answer.end == Some(End::Complete)
+    /// What has come back for the last request so far.
+    pub(super) fn outcome(&self) -> Outcome {
+        match self.answer {
+            Answer { end: Some(End::Complete), .. } if self.answer.is_whole() => Outcome::Complete,
+            Answer { is_refused: true, is_expected: false, .. } => Outcome::Refused,
+            Answer { count: 1.., .. } => Outcome::Partial,
+            Answer { is_refused: true, .. } => Outcome::Promised,
+            Answer { is_queued: true, .. } => Outcome::Busy,
+            Answer { is_expected: true, .. } => Outcome::Waited,
+            Answer { stragglers: 1.., .. } => Outcome::Partial,
+            _ => Outcome::Silent,
+        }
     }
 
     /// Whether part of the last answer is missing, and the server hasn't promised to send it later.
     pub(super) fn has_timed_out(&self) -> bool {
-        !self.answer.is_whole() && !self.answer.is_promised && !self.is_queued()
-    }
-
-    /// Whether the server has sent everything it has, and promised nothing more.
-    pub(super) fn has_no_more(&self) -> bool {
-        let is_refused_for_good = self.answer.is_refused && !self.answer.is_promised;
-        self.is_complete() || is_refused_for_good
+        !self.answer.is_whole() && !self.answer.is_expected && !self.is_queued()
     }
 
     /// Whether the last request is still waiting for a busy server.
@@ -449,45 +464,14 @@ impl Requests {
         self.answer.is_queued && self.answer.count == 0
     }
 
-    /// Whether the last request has had to wait for a busy server, even if it was answered then.
-    pub(super) fn was_queued(&self) -> bool {
-        self.answer.is_queued
-    }
-
-    /// Whether nothing at all has come back since the last request.
-    pub(super) fn is_unanswered(&self) -> bool {
-        let Answer { count, stragglers, is_refused, .. } = self.answer;
-        count + stragglers == 0 && !is_refused && !self.is_postponed()
-    }
-
-    /// Whether the server has only promised to answer the last request.
-    pub(super) fn is_promised(&self) -> bool {
-        self.answer.is_promised && self.answer.is_refused && self.answer.count == 0
-    }
-
-    /// Whether the last few requests have brought nothing but promises.
-    pub(super) fn has_waited_in_vain(&self) -> bool {
-        self.is_promised() && self.promises >= MAX_PROMISES
-    }
-
     /// Whether the server has put off its answer to the last request.
     pub(super) fn is_postponed(&self) -> bool {
-        self.answer.is_queued || self.answer.is_promised
+        self.answer.is_queued || self.answer.is_expected
     }
 
-    /// Whether the last answer has brought anything new.
-    pub(crate) fn has_progressed(&self) -> bool {
-        self.answer.is_useful
-    }
-
-    /// Whether the last attempt made no progress.
-    pub(super) fn has_failed(&self) -> bool {
-        self.attempts > 0
-    }
-
-    /// The number of consecutive requests without progress, if it is time to try another server.
-    pub(super) fn failures(&self) -> Option<u32> {
-        (self.attempts > 1).then_some(self.attempts)
+    /// The number of consecutive requests that have ended without progress.
+    pub(super) fn failures(&self) -> u32 {
+        self.failures
     }
 }
 
@@ -523,7 +507,7 @@ mod tests {
             let end = if sequence + 1 == limit.datagrams { End::LimitReached } else { End::No };
             requests.arrived(cx, &Fragment { id, sequence, end }, limit.size.into(), true);
         }
-        assert!(requests.end(cx));
+        assert!(!requests.end(cx).is_last_attempt());
         limit
     }
 
@@ -569,7 +553,7 @@ mod tests {
         let requests = &mut Requests::default();
         let (first, _) = requests.begin(cx, cx.me(), 16);
         let mut repeated = 0;
-        while repeated < 100 && requests.end(cx) {
+        while repeated < 100 && !requests.end(cx).is_last_attempt() {
             requests.begin(cx, cx.me(), 16);
             repeated += 1;
         }

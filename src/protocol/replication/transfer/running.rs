@@ -5,6 +5,7 @@ use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::path::Path;
 use crate::protocol::replication::transfer::entries::{EntriesTransfer, Scope};
+use crate::protocol::replication::transfer::outcome::Outcome;
 use crate::protocol::replication::transfer::requests::Requests;
 use crate::protocol::replication::transfer::value::{ValueKey, ValueTransfer};
 use crate::protocol::state::{Members, Peer, ValueKind, is_transient};
@@ -90,7 +91,7 @@ impl Transfer {
     pub(super) fn is_getting_value_from(&self, owner: PeerAddr) -> bool {
         let Transfer { server, requests, .. } = self;
         let is_flowing =
-            requests.is_served_by(owner) && !requests.is_queued() && !requests.has_failed();
+            requests.is_served_by(owner) && !requests.is_queued() && requests.failures() == 0;
         self.is_value() && self.owner() == Some(owner) && server.peer() == owner && is_flowing
     }
 
@@ -131,14 +132,16 @@ impl Transfer {
             return if self.is_finished(cx) { Step::End } else { Step::Wait };
         };
         let asks_join_source = self.asks_join_source();
-        let is_due = deadline <= cx.now || (asks_join_source && self.requests.has_no_more());
+        let outcome = self.requests.outcome();
+        let is_exhausted = matches!(outcome, Outcome::Complete | Outcome::Refused);
+        let is_due = deadline <= cx.now || (asks_join_source && is_exhausted);
         if let Target::Entries(entries) = &mut self.target {
             if self.requests.is_queued() {
                 // The member that is being served instead passes the entries on as rumors.
                 entries.drop_complete(&cx.members, self.referral);
             }
             let was_shortchanged = entries.was_shortchanged();
-            let has_no_more = self.requests.is_complete() || (is_due && was_shortchanged);
+            let has_no_more = outcome == Outcome::Complete || (is_due && was_shortchanged);
             if has_no_more && !asks_join_source {
                 let is_stand_in = |owner| was_shortchanged || self.requests.has_asked(owner);
                 entries.retain(|owner| {

@@ -6,78 +6,132 @@ use crate::protocol::congestion::is_much_longer;
 use crate::protocol::context::Context;
 use crate::protocol::path::Path;
 use crate::protocol::replication::transfer::join_sources::{JoinSources, path_without_delay};
+use crate::protocol::replication::transfer::outcome::{Ended, Outcome, Queued};
 use crate::protocol::replication::transfer::requests::{Requests, site};
 use crate::protocol::replication::transfer::running::Transfer;
-use crate::protocol::state::Members;
+
+/// A transfer stops relying on promises after this many in a row.
+const MAX_PROMISES: u32 = 3;
+
+/// Who gets a transfer's next request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Choice {
+    Same,
+    /// The member that a busy server has named, because it is getting the same data.
+    Referral,
+    Owner,
+    /// The member that has most recently announced the owner's values.
+    Source,
+    NextJoinSource,
+    /// The member that the join sources have been standing in for.
+    Announcer,
+    Random,
+}
+
+/// What the choice depends on, apart from the last request.
+#[derive(Clone, Copy, Debug, Default)]
+struct Facts {
+    has_referral: bool,
+    is_value: bool,
+    has_source: bool,
+    is_at_source: bool,
+    is_at_owner: bool,
+    uses_join_sources: bool,
+    /// Only the server that has begun to send a snapshot has the rest of it.
+    is_in_snapshot: bool,
+    is_server_gone: bool,
+    owner: Option<MemberState>,
+    /// Whether the owner is much quicker to reach, or would save a copy on a slow link.
+    is_owner_better: bool,
+}
 
 /// The server for a transfer's next request, if it should change. A value has a `source`, and a
-/// joining node has `join_sources`. The first rule that applies decides.
+/// joining node has `join_sources`.
 pub(super) fn next(
     cx: &mut Context,
     transfer: &mut Transfer,
+    ended: Ended,
     source: Option<&mut Path>,
     join_sources: Option<&mut JoinSources>,
 ) -> Option<Path> {
     let owner = transfer.owner()?;
     let server = transfer.server.peer();
-    let requests = &transfer.requests;
-    // Only the server that has begun to send a snapshot has the rest of it.
-    let may_move = !transfer.is_outpaced() || !requests.is_served_by(server);
-
-    // A busy server names the member that is getting the same data. That may go on for good, so
-    // even a snapshot isn't worth the wait.
     let referral = transfer.referral.take().filter(|it| is_answering(cx, *it));
-    if let Some(peer) = referral.filter(|_| requests.is_queued()) {
-        if let Some(source) = source {
-            *source = cx.path_to(peer);
+    let is_in_snapshot = transfer.is_outpaced() && transfer.requests.is_served_by(server);
+    let saves_a_copy =
+        !is_in_snapshot && !transfer.is_value() && shares_slow_link(cx, server, owner);
+    let facts = Facts {
+        has_referral: referral.is_some(),
+        is_value: transfer.is_value(),
+        has_source: source.is_some(),
+        is_at_source: source.as_ref().is_some_and(|source| source.peer() == server),
+        is_at_owner: server == owner,
+        uses_join_sources: transfer.announcer.is_some(),
+        is_in_snapshot,
+        is_server_gone: !cx.members.is_alive(server),
+        owner: cx.members.state(owner),
+        is_owner_better: saves_a_copy || is_much_slower(cx, server, owner),
+    };
+    match choose(ended, facts) {
+        Choice::Same => None,
+        Choice::Referral => {
+            let path = cx.path_to(referral?);
+            if let Some(source) = source {
+                *source = path;
+            }
+            Some(path)
         }
-        return Some(cx.path_to(peer));
-    }
-
-    if let Some(source) = source {
-        if requests.has_waited_in_vain() && cx.members.is_alive(owner) {
-            // The members that have promised the value may be waiting for each other.
-            return Some(cx.path_to(owner));
+        Choice::Owner => Some(cx.path_to(owner)),
+        Choice::Source => Some(nearest(cx, *source?, owner)),
+        Choice::NextJoinSource => {
+            let join_sources = join_sources.filter(|_| !transfer.is_outpaced())?;
+            let join_source = join_sources.next(cx, transfer.announcer?.peer())?;
+            path_without_delay(cx, join_source)
         }
-        // A member that is busy, or waiting itself, is no better than the source.
-        if requests.is_promised() || (requests.is_queued() && source.peer() != server) {
-            return Some(nearest(cx, *source, owner));
-        }
-    }
-
-    // A joining node asks its join sources in turn, until one of them can't help.
-    if let Some(announcer) = transfer.announcer {
-        if requests.failures().is_some() || requests.has_no_more() {
-            if let Some(join_sources) = join_sources.filter(|_| requests.has_failed()) {
+        Choice::Announcer => {
+            if let Some(join_sources) = join_sources.filter(|_| ended.failures > 0) {
                 join_sources.remove(server);
             }
-            return transfer.announcer.take();
+            transfer.announcer.take()
         }
-        let join_source =
-            join_sources.filter(|_| !transfer.is_outpaced())?.next(cx, announcer.peer())?;
-        return path_without_delay(cx, join_source);
+        Choice::Random => random(cx, server),
     }
+}
 
-    let saves_a_copy = may_move && !transfer.is_value() && shares_slow_link(cx, server, owner);
-    if cx.members.is_alive(owner) && (saves_a_copy || is_much_slower(cx, server, owner)) {
-        return Some(cx.path_to(owner));
-    }
+fn choose(ended: Ended, facts: Facts) -> Choice {
+    let is_owner_alive = facts.owner == Some(MemberState::Alive);
+    // An owner that is leaving stays until its peers have its map.
+    let may_owner_answer = is_owner_alive || facts.owner == Some(MemberState::Left);
+    let has_waited_in_vain = facts.has_source && ended.promises >= MAX_PROMISES;
+    let less_busy = if facts.is_in_snapshot { Choice::Same } else { Choice::Random };
+    match (ended.outcome, ended.queued, ended.failures) {
+        // The server may be busy for good, so even a snapshot isn't worth the wait.
+        (_, Queued::Still, _) if facts.has_referral => Choice::Referral,
 
-    // A member that has used up its send budget answers too slowly to keep up with the owner.
-    let is_trickling = requests.was_queued() && !transfer.is_value() && server != owner;
-    if requests.is_queued() || is_trickling {
-        return if may_move { random(cx, server) } else { None };
-    }
+        // The members that have promised a value may be waiting for each other.
+        (Outcome::Promised, ..) if has_waited_in_vain && is_owner_alive => Choice::Owner,
+        // A member that is waiting itself, or busy, is no better than the source.
+        (Outcome::Promised, ..) if facts.has_source => Choice::Source,
+        (_, Queued::Still, _) if facts.has_source && !facts.is_at_source => Choice::Source,
 
-    // After unanswered requests, alternate between the owner, which has everything, and random
-    // members, so that the owner isn't swamped. If it is gone, a server that is gone too gets no
-    // second chance.
-    if requests.has_failed() && !cx.members.is_alive(server) && !cx.members.is_alive(owner) {
-        return random(cx, server);
+        // A joining node asks its join sources in turn, until one of them can't help.
+        (Outcome::Complete | Outcome::Refused, ..) | (.., 2..) if facts.uses_join_sources => {
+            Choice::Announcer
+        }
+        _ if facts.uses_join_sources => Choice::NextJoinSource,
+
+        _ if is_owner_alive && facts.is_owner_better => Choice::Owner,
+        (_, Queued::Still, _) => less_busy,
+        // A member that has used up its send budget answers too slowly to keep up with the owner.
+        (_, Queued::Earlier, _) if !facts.is_value && !facts.is_at_owner => less_busy,
+
+        // One failure is usually a random loss. After that, the owner, which has everything,
+        // alternates with random members, so that it isn't swamped.
+        (.., 1..) if facts.is_server_gone && !is_owner_alive => Choice::Random,
+        (.., 0 | 1) => Choice::Same,
+        _ if may_owner_answer && !facts.is_at_owner => Choice::Owner,
+        _ => Choice::Random,
     }
-    requests.failures()?;
-    let is_owners_turn = is_there(&cx.members, owner) && server != owner;
-    if is_owners_turn { Some(cx.path_to(owner)) } else { random(cx, server) }
 }
 
 /// Turns to someone else rather than wait for room at a server that has stopped answering, where
@@ -129,15 +183,70 @@ fn is_much_slower(cx: &Context, peer: PeerAddr, other: PeerAddr) -> bool {
     is_in_order && is_much_longer(cx.path_state(peer).rtt(), other.rtt())
 }
 
-/// Whether an owner may answer. One that is leaving stays until its peers have its map.
-fn is_there(members: &Members, owner: PeerAddr) -> bool {
-    matches!(members.state(owner), Some(MemberState::Alive | MemberState::Left))
-}
-
 /// A random live peer, other than `avoided` if there is a choice.
 pub(super) fn random(cx: &mut Context, avoided: PeerAddr) -> Option<Path> {
     let mut peers = cx.sample(2);
     cx.rng.shuffle(&mut peers);
     let peer = peers.into_iter().min_by_key(|peer| *peer == avoided)?;
     Some(cx.path_to(peer))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn next_server_follows_from_the_outcome() {
+        let ended = |outcome, failures| Ended {
+            outcome,
+            queued: Queued::No,
+            has_progressed: false,
+            failures,
+            promises: 0,
+        };
+        let partial = ended(Outcome::Partial, 0);
+        let promised = ended(Outcome::Promised, 0);
+        let stalled = Ended { promises: MAX_PROMISES, ..promised };
+        let busy = Ended { queued: Queued::Still, ..ended(Outcome::Busy, 0) };
+        let trickle = Ended { queued: Queued::Earlier, ..partial };
+        let silent = |failures| ended(Outcome::Silent, failures);
+
+        let entries = Facts { owner: Some(MemberState::Alive), ..Facts::default() };
+        let value = Facts { is_value: true, has_source: true, ..entries };
+        let at_owner = Facts { is_at_owner: true, ..entries };
+        let snapshot = Facts { is_in_snapshot: true, ..entries };
+        let joining = Facts { uses_join_sources: true, ..entries };
+        let orphan = Facts { owner: Some(MemberState::Failed), ..value };
+
+        for (ended, facts, choice) in [
+            (partial, entries, Choice::Same),
+            (partial, Facts { has_referral: true, ..entries }, Choice::Same),
+            (partial, Facts { is_owner_better: true, ..entries }, Choice::Owner),
+            (partial, Facts { is_owner_better: true, ..orphan }, Choice::Same),
+            (promised, value, Choice::Source),
+            (stalled, value, Choice::Owner),
+            (stalled, orphan, Choice::Source),
+            (busy, entries, Choice::Random),
+            (busy, snapshot, Choice::Same),
+            (busy, Facts { has_referral: true, ..snapshot }, Choice::Referral),
+            (busy, value, Choice::Source),
+            (busy, Facts { is_at_source: true, ..value }, Choice::Random),
+            (trickle, entries, Choice::Random),
+            (trickle, at_owner, Choice::Same),
+            (trickle, value, Choice::Same),
+            (partial, joining, Choice::NextJoinSource),
+            (silent(1), joining, Choice::NextJoinSource),
+            (silent(2), joining, Choice::Announcer),
+            (ended(Outcome::Complete, 0), joining, Choice::Announcer),
+            (ended(Outcome::Refused, 1), joining, Choice::Announcer),
+            (silent(1), entries, Choice::Same),
+            (silent(1), Facts { is_server_gone: true, ..orphan }, Choice::Random),
+            (silent(2), entries, Choice::Owner),
+            (silent(2), Facts { owner: Some(MemberState::Left), ..entries }, Choice::Owner),
+            (silent(2), at_owner, Choice::Random),
+            (silent(2), orphan, Choice::Random),
+        ] {
+            assert_eq!(choose(ended, facts), choice, "{ended:?}, {facts:?}");
+        }
+    }
 }
