@@ -37,8 +37,8 @@ impl Isolation {
         self.is_isolated
     }
 
-    pub(super) fn has_heard_since(&self, time: Instant) -> bool {
-        self.last_heard.is_some_and(|heard| heard >= time)
+    pub(super) fn last_heard(&self) -> Option<Instant> {
+        self.last_heard
     }
 
     /// The member that is most likely to answer.

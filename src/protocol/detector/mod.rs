@@ -13,7 +13,7 @@ mod suspicion;
 mod isolation;
 mod tuning;
 mod phi;
-mod timeouts;
+mod silence;
 mod observers;
 pub(super) mod failure_notices;
 pub(super) mod ping;

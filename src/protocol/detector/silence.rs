@@ -1,14 +1,18 @@
-//! When an observer probes a silent member, and when it reports it. These are pure functions of
-//! what the observer knows about that one member.
+//! What an observer knows about one member's silence, and when that calls for a probe or a report.
 
 use std::time::Duration;
 
 use crate::config::Config;
 use crate::instant::Instant;
+use crate::member::PeerAddr;
 use crate::protocol::detector::phi::{Detector, Parameters};
 use crate::protocol::detector::suspicion::shortest_suspicion;
 use crate::protocol::detector::tuning::Tuning;
+use crate::protocol::wire::Report;
 
+/// A silent member is reported after this many unanswered probes, or earlier if another observer
+/// confirms the silence.
+const UNANSWERED: u8 = 3;
 /// The φ at which an observer sends the first probe.
 const FIRST_PROBE_PHI: f64 = 3.0;
 /// The minimum that `DetectorConfig::tolerance` adds to a timeout, however short the interval. A
@@ -21,39 +25,200 @@ const NEWCOMER_INTERVALS: u32 = 10;
 /// The longest queue on its own link that an observer allows for.
 const QUEUE_INTERVALS: u32 = 2;
 /// A longer round trip may cross an access link, whose queue can hold up heartbeats.
-pub(super) const DISTANT: Duration = Duration::from_millis(20);
+const DISTANT: Duration = Duration::from_millis(20);
 
 /// What an observer knows about a member's silence.
 #[derive(Debug, Default)]
 pub(super) struct Silence {
     /// When this node began to observe the current generation.
-    pub(super) since: Instant,
+    since: Instant,
     /// The counter in the last heartbeat. 0 before the first one.
-    pub(super) counter: u64,
-    pub(super) detector: Detector,
-    pub(super) probes: Probes,
+    counter: u64,
+    detector: Detector,
+    probes: Probes,
     /// Extra silence to tolerate, because earlier reports were refuted.
-    pub(super) extra_timeout: Duration,
+    extra_timeout: Duration,
     /// The round trip to the member without any queue, if this node has any idea of it.
-    pub(super) distance: Option<Duration>,
-    pub(super) is_observer_joining: bool,
+    distance: Option<Duration>,
+    is_observer_joining: bool,
+}
+
+/// A heartbeat that this node has received, or that another member has reported.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SignOfLife {
+    pub(super) counter: u64,
+    pub(super) at: Instant,
+    pub(super) kind: Sign,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sign {
+    /// Only these say anything about the rhythm of the heartbeats.
+    Regular,
+    Answer,
+    Keepalive,
+    RelayedBy(PeerAddr),
+}
+
+/// Who gets a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Audience {
+    Member,
+    OthersToo,
+}
+
+/// What a silence means so far.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Undecided,
+    Failed,
+    /// Everyone else is silent too.
+    Isolated,
+}
+
+impl Silence {
+    pub(super) fn begin(since: Instant, extra_timeout: Duration) -> Self {
+        Silence { since, extra_timeout, ..Silence::default() }
+    }
+
+    /// Bases the timeouts on a new estimate of the distance.
+    pub(super) fn measured(&mut self, distance: Option<Duration>) {
+        self.distance = distance;
+    }
+
+    /// Counts a probe. The first goes only to the member itself. `last_heard` is when this node
+    /// last heard from anyone.
+    pub(super) fn probed(
+        &mut self,
+        timeouts: &Timeouts,
+        awake: Instant,
+        last_heard: Option<Instant>,
+        is_observer_joining: bool,
+    ) -> (Audience, Verdict) {
+        self.is_observer_joining = is_observer_joining;
+        let earlier = self.probes.count;
+        let has_heard_anyone = earlier == 0 || last_heard >= Some(self.probes.last);
+        self.probes.unheard =
+            if has_heard_anyone { 0 } else { self.probes.unheard.saturating_add(1) };
+        self.probes.last = awake;
+        self.probes.count = earlier.saturating_add(1);
+        let mut audience = Audience::Member;
+        if earlier == 0 {
+            self.probes.first = awake;
+        } else if awake >= timeouts.asks_others_from(self) {
+            self.probes.asked_others.get_or_insert(awake);
+            audience = Audience::OthersToo;
+        }
+
+        let is_proven = self.probes.is_confirmed || earlier >= UNANSWERED;
+        let verdict = if self.probes.unheard >= UNANSWERED && awake >= timeouts.fails_at(self) {
+            Verdict::Isolated
+        } else if is_proven && has_heard_anyone && awake >= timeouts.reports_at(self) {
+            Verdict::Failed
+        } else {
+            Verdict::Undecided
+        };
+        (audience, verdict)
+    }
+
+    /// Notes another member's answer to a probe, and returns the heartbeat that it vouches for.
+    /// Unless that [ends](Silence::is_ended_by) the silence, it confirms it.
+    pub(super) fn second_opinion(
+        &mut self,
+        awake: Instant,
+        from: PeerAddr,
+        report: &Report,
+    ) -> Option<SignOfLife> {
+        if self.probes.count == 0 {
+            return None;
+        }
+        self.probes.is_way_open |= awake - self.probes.last > DISTANT / 2;
+        self.probes.others_answered.get_or_insert(awake);
+        if report.counter == 0 {
+            return None;
+        }
+        self.probes.is_confirmed = true;
+        let sign = SignOfLife {
+            counter: report.counter,
+            at: awake - report.age,
+            kind: Sign::RelayedBy(from),
+        };
+        // A heartbeat from before `since` belongs to an earlier generation.
+        (sign.at > self.since).then_some(sign)
+    }
+
+    /// Ends the silence with a new sign of life.
+    pub(super) fn heard(&mut self, timeouts: &Timeouts, sign: SignOfLife, extra_timeout: Duration) {
+        match sign.kind {
+            // The answer to a probe comes between two regular heartbeats.
+            Sign::Regular if self.probes.count == 0 => {
+                self.detector.heartbeat(sign.at, &timeouts.failure)
+            }
+            Sign::Keepalive => {
+                // It may stand in for a lost heartbeat, and that gap is no part of the rhythm.
+                self.detector.skip_interval();
+                self.detector.alive(sign.at);
+            }
+            _ => self.detector.alive(sign.at),
+        }
+        self.probes = Probes::default();
+        self.counter = sign.counter;
+        self.extra_timeout = extra_timeout;
+    }
+
+    /// Ends the silence because the member has refuted a report.
+    pub(super) fn refuted(&mut self, awake: Instant, extra_timeout: Duration) {
+        self.detector.alive(awake);
+        self.extra_timeout = extra_timeout;
+        self.excused();
+    }
+
+    /// Discards the probes so far, because this node may have missed the answers.
+    pub(super) fn excused(&mut self) {
+        self.probes = Probes::default();
+        self.detector.skip_interval();
+    }
+
+    pub(super) fn is_ended_by(&self, sign: SignOfLife) -> bool {
+        sign.counter > self.counter
+    }
+
+    pub(super) fn counter(&self) -> u64 {
+        self.counter
+    }
+
+    pub(super) fn detector(&self) -> &Detector {
+        &self.detector
+    }
+
+    pub(super) fn probes(&self) -> u8 {
+        self.probes.count
+    }
+
+    pub(super) fn distance(&self) -> Option<Duration> {
+        self.distance
+    }
+
+    pub(super) fn asked_others(&self) -> Option<Instant> {
+        self.probes.asked_others
+    }
 }
 
 /// The probes sent to a member since its last sign of life.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Probes {
-    pub(super) first: Instant,
-    pub(super) last: Instant,
-    pub(super) count: u8,
+struct Probes {
+    first: Instant,
+    last: Instant,
+    count: u8,
     /// The number of consecutive probes after which this node heard from no one at all.
-    pub(super) unheard: u8,
+    unheard: u8,
     /// Whether another observer has confirmed the silence.
-    pub(super) is_confirmed: bool,
+    is_confirmed: bool,
     /// Whether another member has answered from afar, so that the way out of this network is open.
-    pub(super) is_way_open: bool,
+    is_way_open: bool,
     /// When other members were first asked, and when the first of them answered.
-    pub(super) asked_others: Option<Instant>,
-    pub(super) others_answered: Option<Instant>,
+    asked_others: Option<Instant>,
+    others_answered: Option<Instant>,
 }
 
 impl Probes {
@@ -112,7 +277,7 @@ impl Timeouts {
     ///
     /// A member that has never answered gets a head start. While a cluster is starting, observers
     /// change constantly and answers are slow, and indirect probes would only add to the load.
-    pub(super) fn asks_others_from(&self, silence: &Silence) -> Instant {
+    fn asks_others_from(&self, silence: &Silence) -> Instant {
         let head_start = self.first / 3 + self.first_delay(silence);
         if silence.counter == 0 { silence.since + head_start } else { silence.since }
     }
