@@ -85,7 +85,7 @@ impl Core {
         if self.peers().any(|(_, state)| state == MemberState::Alive) {
             return self.is_isolated().then(|| "it can reach none of its peers".to_owned());
         }
-        if self.joiner.has_seed_besides(self.me()) {
+        if self.joiner.has_other_seeds(self.me()) {
             return Some("it can reach none of its seeds".to_owned());
         }
         // Peers that have left count too, because they may have come back out of reach.

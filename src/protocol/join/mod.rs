@@ -1,5 +1,5 @@
-//! Finding the cluster. [`Joiner`] drives each join from start to finish. Afterward, it keeps
-//! looking for missing seeds and peers, because they may be the other half of a split cluster.
+//! Finding the cluster. [`Joiner`] drives each join from start to finish. Afterward, `reconnect`
+//! keeps looking for missing seeds and peers.
 //!
 //! `readiness` has the rules for when a node is ready, and when it may start a cluster.
 
@@ -8,15 +8,15 @@ mod remembered;
 mod seed;
 mod progress;
 mod borrowed_seeds;
+mod reconnect;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use fastrand::Rng;
 use log::Level;
 
-use crate::config::{Config, seed_with_port};
+use crate::config::seed_with_port;
 use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::{MemberState, ParsePeerAddrError, PeerAddr};
@@ -32,6 +32,7 @@ use crate::stats::Refusal;
 use borrowed_seeds::BorrowedSeeds;
 use contacts::{ANYONE, Contacts, FirstContact, as_seed, is_own_seed};
 use progress::Join;
+use reconnect::Reconnect;
 use remembered::Remembered;
 pub(super) use seed::Answer;
 use seed::Seed;
@@ -42,20 +43,6 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(5);
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A contact that comes back later than this is a replay.
 const MAX_ECHO_DELAY: Duration = Duration::from_millis(50);
-/// How many members look for a lost seed in each interval, on average. A restarted seed waits for
-/// three intervals, so in a large cluster it is missed with a probability of e⁻¹². In a small
-/// cluster every member looks.
-const SEARCHERS: usize = 4;
-/// The maximum number of lost seeds that one member looks for per interval.
-const MAX_LOST_SEEDS: usize = 8;
-/// How many of a seed's addresses are contacted at a time once the node knows all members.
-const CONTACTS_PER_SEED: usize = 6;
-/// Caps the average number of failed peers that a member contacts per interval.
-const MAX_FAILED_CONTACTS: f64 = 32.0;
-/// The average number of intervals between routine seed checks. Larger clusters use a longer
-/// period, so that the cluster as a whole makes about one check per interval.
-const ROUTINE_INTERVALS: usize = 60;
-
 /// Identifies a join that the application has asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct JoinId(u64);
@@ -85,8 +72,6 @@ pub(super) struct Joiner {
     remembered: Option<Remembered>,
     /// Whether the previous run left any peers there.
     has_recalled_peers: bool,
-    /// One of this node's last peers, if they have all failed. This outlasts the grace period.
-    lost_peer: Option<PeerAddr>,
     saved_table: SavedTable,
     /// When this node may fall back on that table. `None` once that time has passed.
     offline_at: Option<Instant>,
@@ -100,10 +85,7 @@ pub(super) struct Joiner {
     sign_of_a_cluster: Option<Instant>,
     contacts: Contacts,
     borrowed_seeds: BorrowedSeeds,
-    /// The live peers that had stopped answering this node at the last interval.
-    silent: Vec<PeerAddr>,
-    intervals_since_routine: usize,
-    intervals_between_routines: usize,
+    reconnect: Reconnect,
     warnings: Limiter,
 }
 
@@ -119,7 +101,6 @@ impl Joiner {
             requests_so_far: 0,
             remembered: None,
             has_recalled_peers: false,
-            lost_peer: None,
             saved_table: SavedTable::NoDirectory,
             offline_at: Some(cx.now + OFFLINE_TIMEOUT),
             has_met_ready_peer: false,
@@ -128,9 +109,7 @@ impl Joiner {
             sign_of_a_cluster: None,
             contacts,
             borrowed_seeds: BorrowedSeeds::default(),
-            silent: Vec::new(),
-            intervals_since_routine: 0,
-            intervals_between_routines: 1,
+            reconnect: Reconnect::new(),
             warnings: Limiter::default(),
         };
         joiner.start(cx);
@@ -246,18 +225,19 @@ impl Joiner {
         Some(remembered.to_text())
     }
 
-    pub(super) fn has_seed_besides(&self, me: PeerAddr) -> bool {
+    /// Whether any configured seed may lead somewhere other than to this node.
+    pub(super) fn has_other_seeds(&self, me: PeerAddr) -> bool {
         self.initial.seeds.iter().any(|seed| !seed.is_only(me))
     }
 
     /// A peer that this node remembers, even if it is no longer among the members.
     pub(super) fn former_peer(&self) -> Option<PeerAddr> {
-        self.lost_peer.or_else(|| self.remembered.as_ref()?.latest())
+        self.reconnect.lost_peer.or_else(|| self.remembered.as_ref()?.latest())
     }
 
     /// Stops remembering a peer that is gone for good. Returns whether it was remembered.
     pub(super) fn forget(&mut self, peer: PeerAddr) -> bool {
-        let was_lost = self.lost_peer.take_if(|lost| *lost == peer).is_some();
+        let was_lost = self.reconnect.lost_peer.take_if(|lost| *lost == peer).is_some();
         let was_saved = self.remembered.as_mut().is_some_and(|peers| peers.forget(peer));
         was_lost || was_saved
     }
@@ -306,9 +286,9 @@ impl Joiner {
         }
         if !is_searching
             && result.is_ok()
-            && let Some(index) = self.initial.seeds.iter().position(|seed| seed.name() == name)
+            && let Some(seed) = self.initial.seeds.iter_mut().find(|seed| seed.name() == name)
         {
-            self.contact_seed(cx, index);
+            self.reconnect.contact_seed(cx, &mut self.contacts, seed);
         }
     }
 
@@ -426,11 +406,6 @@ impl Joiner {
         if self.initial.is_searching() || cx.members.alive().is_empty() {
             self.contacts.try_old_address(cx, from);
         }
-    }
-
-    /// Whether any configured seed may lead somewhere other than to this node.
-    fn has_other_seeds(&self, me: PeerAddr) -> bool {
-        self.initial.seeds.iter().any(|seed| !seed.is_only(me))
     }
 
     /// Restarts the wait for the seeds, because this node was paused or its address changed.
@@ -612,9 +587,7 @@ impl Joiner {
     /// Looks for failed peers and lost seeds. `silent` are the live peers that have stopped
     /// answering this node.
     pub(super) fn handle_interval(&mut self, cx: &mut Context, silent: Vec<PeerAddr>) {
-        self.silent = silent;
-        let failed = cx.members.in_state(MemberState::Failed).last().copied();
-        self.lost_peer = failed.or(self.lost_peer).filter(|_| cx.members.alive().is_empty());
+        self.reconnect.handle_interval(&cx.members, silent);
         self.newcomers.retain(|peer| cx.members.is_alive(*peer));
         if let Some(remembered) = &mut self.remembered {
             remembered.refresh(&cx.members, self.borrowed_seeds.latest_seed());
@@ -624,139 +597,17 @@ impl Joiner {
     }
 
     pub(super) fn look_for_members(&mut self, cx: &mut Context) {
-        self.look_for_failed_peers(cx);
+        reconnect::look_for_failed_peers(cx, &mut self.contacts);
         // Fetching the state can take minutes, and a seed's observers may all be doing that.
         if !self.initial.is_searching() {
-            self.look_for_seeds(cx);
+            self.reconnect.look_for_seeds(
+                cx,
+                &mut self.contacts,
+                &mut self.initial.seeds,
+                &self.borrowed_seeds,
+                self.remembered.as_mut(),
+            );
         }
-    }
-
-    /// Contacts some of the failed peers. The live members share this work.
-    fn look_for_failed_peers(&mut self, cx: &mut Context) {
-        let chances = contact_chances(cx.now, &cx.members, &cx.config);
-        let expected_contacts: f64 = chances.iter().map(|(_, chance)| chance).sum();
-        let live_members = cx.members.alive().len() + 1;
-        let own_share = (1.0 / live_members as f64).min(MAX_FAILED_CONTACTS / expected_contacts);
-        for (peer, chance) in chances {
-            if cx.rng.f64() < chance * own_share {
-                self.look_for(cx, peer);
-            }
-        }
-    }
-
-    /// Contacts a member's last known address, asking either for the same run or for a node with
-    /// the same seed. The same run answers both, unless it has forgotten this node.
-    fn look_for(&mut self, cx: &mut Context, peer: PeerAddr) {
-        if cx.rng.u8(..4) == 0 {
-            cx.notify(Notice::Compare(peer));
-        } else {
-            self.contacts.try_old_address(cx, peer.socket_addr());
-        }
-    }
-
-    /// Contacts the seeds that are [lost](Joiner::is_lost), and occasionally the other seeds too. A
-    /// lost seed may restart at any moment, and would start a second cluster unless this one finds
-    /// it first.
-    fn look_for_seeds(&mut self, cx: &mut Context) {
-        let peers = cx.members.alive().len();
-        let is_searcher = cx.rng.usize(..=peers) < SEARCHERS;
-        let is_routine = self.is_routine_due(peers, &mut cx.rng);
-        let mut are_all_lost = true;
-        let mut due = Vec::new();
-        for (index, seed) in self.initial.seeds.iter().enumerate() {
-            let is_lost = self.is_lost(seed, &cx.members);
-            if !is_lost {
-                are_all_lost = false;
-            }
-            // Only the seed's observers know that it has gone silent, so they start looking first.
-            let is_observer = seed.members().any(|peer| self.silent.contains(&peer));
-            let is_wanted = is_lost && (is_searcher || is_observer);
-            if is_routine || is_wanted {
-                due.push(index);
-            }
-        }
-        cx.rng.shuffle(&mut due);
-        due.truncate(MAX_LOST_SEEDS);
-        for index in due {
-            if self.initial.seeds[index].is_hostname() {
-                self.look_up_seed(cx, index);
-            } else {
-                self.contact_seed(cx, index);
-            }
-        }
-        self.borrowed_seeds.ask_if_needed(cx, &mut self.contacts);
-        if is_searcher {
-            self.look_for_peers_without_seeds(cx);
-            self.borrowed_seeds.look_for_cluster(cx, &mut self.contacts);
-        }
-        let needs_stand_ins = are_all_lost || peers == 0;
-        if needs_stand_ins
-            && is_searcher
-            && let Some(remembered) = &mut self.remembered
-        {
-            remembered.contact(cx, &mut self.contacts, 1);
-        }
-    }
-
-    /// Contacts the latest departed peers that have no seeds. They depend on being found like a
-    /// seed, even if they aren't in anyone's list.
-    fn look_for_peers_without_seeds(&mut self, cx: &mut Context) {
-        for state in [MemberState::Failed, MemberState::Left] {
-            let is_wanted = |peer: &PeerAddr| {
-                let is_listed = || self.initial.seeds.iter().any(|seed| seed.includes(*peer));
-                is_own_seed(&cx.members, *peer) && !is_listed()
-            };
-            let departed = cx.members.in_state(state).iter().rev().copied();
-            let wanted: Vec<PeerAddr> = departed.filter(is_wanted).take(MAX_LOST_SEEDS).collect();
-            for peer in wanted {
-                self.contacts.send(cx, peer.socket_addr(), as_seed(peer));
-            }
-        }
-    }
-
-    /// Whether a seed leads to no live member.
-    fn is_lost(&self, seed: &Seed, members: &Members) -> bool {
-        let leads_to_peer = seed.members().any(|peer| is_in_touch(members, &self.silent, peer));
-        !leads_to_peer && !seed.includes(members.me())
-    }
-
-    /// Counts an interval, and returns whether a routine check is due. Checks are frequent at
-    /// first, then back off.
-    fn is_routine_due(&mut self, peers: usize, rng: &mut Rng) -> bool {
-        self.intervals_since_routine += 1;
-        if self.intervals_since_routine < self.intervals_between_routines {
-            return false;
-        }
-        // Jitter spreads out members that started together.
-        let mean = ROUTINE_INTERVALS.max(peers);
-        let longest = rng.usize(mean / 2..=mean * 3 / 2);
-        self.intervals_since_routine = 0;
-        self.intervals_between_routines = (self.intervals_between_routines * 2).min(longest);
-        true
-    }
-
-    /// Requests a hostname lookup. Only a fresh result is safe to use, because an old address may
-    /// belong to another cluster by now. If DNS isn't answering, or returns more addresses than can
-    /// be contacted in one go, this node also looks for a member that it used to know at one of
-    /// them.
-    fn look_up_seed(&mut self, cx: &mut Context, index: usize) {
-        let seed = &mut self.initial.seeds[index];
-        let was_answered = seed.look_up(&mut cx.out);
-        let mut known: Vec<PeerAddr> = seed.addresses().collect();
-        if was_answered && known.len() <= CONTACTS_PER_SEED {
-            return;
-        }
-        known.retain(|peer| {
-            cx.members.get(*peer).is_some() && !is_in_touch(&cx.members, &self.silent, *peer)
-        });
-        if let Some(peer) = cx.rng.choice(known) {
-            self.contacts.try_old_address(cx, peer.socket_addr());
-        }
-    }
-
-    fn contact_seed(&mut self, cx: &mut Context, index: usize) {
-        let is_in_touch = |members: &Members, peer| is_in_touch(members, &self.silent, peer);
-        self.initial.seeds[index].contact(cx, &mut self.contacts, CONTACTS_PER_SEED, is_in_touch);
     }
 
     /// Keeps logging that this node's limits prevent it from joining. Unlike most other causes,
@@ -790,34 +641,6 @@ impl Joiner {
             cx.out.log(Level::Warn, text);
         }
     }
-}
-
-/// The failed peers, each with the probability that some member contacts it in this interval.
-///
-/// That is 1/n for a peer that failed n intervals ago, but high enough that the cluster contacts at
-/// least one failed peer in each interval, on average.
-fn contact_chances(now: Instant, members: &Members, config: &Config) -> Vec<(PeerAddr, f64)> {
-    let age =
-        |peer: PeerAddr| members.get(peer).map_or(Duration::ZERO, |member| now - member.since());
-    let mut failed = members.in_state(MemberState::Failed).to_vec();
-    // A peer may have been forgotten only because this node couldn't reach it.
-    for &peer in members.in_state(MemberState::Forgotten).iter().rev() {
-        if age(peer) >= config.grace {
-            break;
-        }
-        if members.is_out_of_reach(peer) {
-            failed.push(peer);
-        }
-    }
-    let min_chance = 1.0 / failed.len() as f64;
-    let chance = |peer| config.interval.div_duration_f64(age(peer)).min(1.0).max(min_chance);
-    failed.into_iter().map(|peer| (peer, chance(peer))).collect()
-}
-
-/// Whether a peer is alive, and nothing suggests otherwise.
-fn is_in_touch(members: &Members, silent: &[PeerAddr], peer: PeerAddr) -> bool {
-    let is_suspected = members.get(peer).is_some_and(|member| member.is_suspected());
-    members.is_alive(peer) && !is_suspected && !silent.contains(&peer)
 }
 
 /// Ends the initial join.
