@@ -6,11 +6,13 @@
 //! pacing rate. `bursts` protects heartbeats until those have caught up.
 
 pub(super) mod bursts;
+mod distances;
 mod delay;
 mod rtt;
 mod window;
 mod path_state;
 
-pub(super) use path_state::{Delivery, LOCAL_RTT, PathState, PathStates, is_much_longer};
+pub(super) use distances::{ACCESS_LINK_RTT, DETOUR_RTT, LOCAL_RTT};
+pub(super) use path_state::{Delivery, PathState, PathStates, is_much_longer};
 pub(super) use rtt::RttEstimator;
 pub(super) use window::{Delays, Flight, MIN_WINDOW};

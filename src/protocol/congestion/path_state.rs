@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::{PathStats, PeerAddr};
 use crate::protocol::congestion::delay::DelayFilter;
+use crate::protocol::congestion::distances::LOCAL_RTT;
 use crate::protocol::congestion::rtt::{MIN_LATENESS, RttEstimator};
 use crate::protocol::congestion::window::{
     CongestionWindow, Delays, Flight, MIN_WINDOW, target_queue,
@@ -18,8 +19,6 @@ use crate::protocol::wire::SAFE_DATAGRAM;
 const FIRST_OUTGOING: usize = 4 * SAFE_DATAGRAM;
 /// The first window for answers (RFC 9002, section 7.2).
 const FIRST_INCOMING: usize = 10 * SAFE_DATAGRAM;
-/// A peer that answers within this time is on the local network.
-pub(crate) const LOCAL_RTT: Duration = Duration::from_millis(5);
 /// The backoff ends here, or at twice the timeout if that is longer.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// No timeout is longer, however late some answers were (RFC 6298, section 2.5).

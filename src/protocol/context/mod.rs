@@ -279,7 +279,7 @@ impl Context {
         let arrival = (self.now - held).max(sent);
         let sample = arrival - sent;
         // A node mostly talks to its own zone, whose quick answers say little about other members.
-        if sample >= self.rtt.smoothed() / 2 || !self.members.is_near(peer) {
+        if sample >= self.rtt.smoothed() / 2 || !self.members.is_in_own_zone(peer) {
             self.rtt.sample(self.now, sample);
         }
         self.path_state_mut(peer).sample(arrival, sample)
@@ -292,9 +292,10 @@ impl Context {
             return;
         }
         // As with its samples, this node's own zone only counts if there is nothing else.
-        for is_near in [false, true] {
+        for is_in_own_zone in [false, true] {
             let rtts = self.path_states.sorted(&|peer, path| {
-                let counts = path.distance().is_some() && self.members.is_near(peer) == is_near;
+                let counts = path.distance().is_some()
+                    && self.members.is_in_own_zone(peer) == is_in_own_zone;
                 counts.then(|| path.rtt())
             });
             if let Some(median) = rtts.get(rtts.len() / 2) {

@@ -228,7 +228,7 @@ impl Core {
     /// The peer to get changes from while the mesh isn't delivering them.
     fn substitute_neighbor(&self) -> Option<PeerAddr> {
         if self.broadcast.has_broken_bridge() {
-            self.isolation.last_distant_sender()
+            self.isolation.last_other_zone_sender()
         } else if self.broadcast.is_cut_off() {
             self.isolation.last_sender()
         } else {

@@ -19,7 +19,9 @@ pub(super) fn distance(cx: &Context, peer: PeerAddr) -> Option<Duration> {
     measured(cx, &cx.path_state(peer))
         .or_else(|| median_distance(cx, &|other| cx.members.zone(other) == cx.members.zone(peer)))
         .or_else(|| {
-            median_distance(cx, &|other| cx.members.is_near(other) == cx.members.is_near(peer))
+            median_distance(cx, &|other| {
+                cx.members.is_in_own_zone(other) == cx.members.is_in_own_zone(peer)
+            })
         })
         .or_else(|| median_distance(cx, &|_| true))
         // Only the estimates on a local network are left to expire.

@@ -24,7 +24,7 @@ pub(crate) struct Isolation {
     last_heard: Option<Instant>,
     last_sender: Option<PeerAddr>,
     /// The most recent sender from outside this node's zone.
-    distant_sender: Option<PeerAddr>,
+    other_zone_sender: Option<PeerAddr>,
     is_isolated: bool,
     /// When all peers are reported as failed.
     deadline: Option<Instant>,
@@ -47,16 +47,16 @@ impl Isolation {
     }
 
     /// The member outside this node's zone that is most likely to answer.
-    pub(crate) fn last_distant_sender(&self) -> Option<PeerAddr> {
-        self.distant_sender
+    pub(crate) fn last_other_zone_sender(&self) -> Option<PeerAddr> {
+        self.other_zone_sender
     }
 
     /// Records an incoming datagram. Returns whether this node was isolated until now.
     pub(crate) fn hear(&mut self, cx: &mut Context, sender: PeerAddr) -> bool {
         self.last_heard = Some(cx.awake);
         self.last_sender = Some(sender);
-        if !cx.members.is_near(sender) {
-            self.distant_sender = Some(sender);
+        if !cx.members.is_in_own_zone(sender) {
+            self.other_zone_sender = Some(sender);
         }
         if !self.is_isolated {
             return false;

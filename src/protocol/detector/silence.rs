@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
+use crate::protocol::congestion::ACCESS_LINK_RTT;
 use crate::protocol::detector::phi::{Detector, Parameters};
 use crate::protocol::detector::suspicion::shortest_suspicion;
 use crate::protocol::detector::tuning::Tuning;
@@ -24,8 +25,6 @@ const MIN_PROBE_GAP: Duration = Duration::from_millis(10);
 const NEWCOMER_INTERVALS: u32 = 10;
 /// The longest queue on its own link that an observer allows for.
 const QUEUE_INTERVALS: u32 = 2;
-/// A longer round trip may cross an access link, whose queue can hold up heartbeats.
-const DISTANT: Duration = Duration::from_millis(20);
 
 /// What an observer knows about a member's silence.
 #[derive(Debug, Default)]
@@ -132,7 +131,7 @@ impl Silence {
         if self.probes.count == 0 {
             return None;
         }
-        self.probes.is_way_open |= awake - self.probes.last > DISTANT / 2;
+        self.probes.is_way_open |= awake - self.probes.last > ACCESS_LINK_RTT / 2;
         self.probes.others_answered.get_or_insert(awake);
         if report.counter == 0 {
             return None;
@@ -290,12 +289,12 @@ impl Timeouts {
     pub(super) fn reports_at(&self, silence: &Silence) -> Instant {
         let Probes { first, is_confirmed, is_way_open, .. } = silence.probes;
         let distance = silence.distance.unwrap_or_default();
-        let may_be_queued = silence.counter > 0 && distance > DISTANT && !is_way_open;
+        let may_be_queued = silence.counter > 0 && distance > ACCESS_LINK_RTT && !is_way_open;
         let queue = if may_be_queued { self.interval } else { Duration::ZERO };
         let deadline = self.fails_at(silence) + silence.extra_timeout + queue;
         let lead = if is_confirmed { shortest_suspicion(self.interval) } else { Duration::ZERO };
         let own_delay = silence.probes.own_delay().min(self.interval * QUEUE_INTERVALS);
-        let rtt = if distance > DISTANT { distance.max(own_delay) } else { distance };
+        let rtt = if distance > ACCESS_LINK_RTT { distance.max(own_delay) } else { distance };
         (deadline - lead).max(first + rtt * 2)
     }
 

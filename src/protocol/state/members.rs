@@ -164,7 +164,7 @@ impl Members {
     }
 
     /// Whether this node has a zone, and the member is in the same one.
-    pub fn is_near(&self, peer: PeerAddr) -> bool {
+    pub fn is_in_own_zone(&self, peer: PeerAddr) -> bool {
         self.own_zone.is_some() && self.zone(peer) == self.own_zone()
     }
 
@@ -595,8 +595,8 @@ mod tests {
             for (port, zone) in [(1, Zone::new("a")), (2, Zone::new("b")), (3, None)] {
                 members.insert(Instant::ZERO, &Record { zone, ..record(port, 1) });
             }
-            assert_eq!([1, 2, 3].map(|port| members.is_near(peer(port))), expected);
-            assert!(!members.is_near(peer(4)), "an unknown address is not near");
+            assert_eq!([1, 2, 3].map(|port| members.is_in_own_zone(peer(port))), expected);
+            assert!(!members.is_in_own_zone(peer(4)), "an unknown address is not near");
         }
     }
 

@@ -17,7 +17,7 @@ use log::Level;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
-use crate::protocol::congestion::{LOCAL_RTT, is_much_longer};
+use crate::protocol::congestion::{DETOUR_RTT, LOCAL_RTT};
 use crate::protocol::context::Context;
 use crate::protocol::membership::ring::Ring;
 use crate::protocol::replication::broadcast::link::Role;
@@ -183,8 +183,8 @@ impl Search {
         if slow + 1 >= neighbors.len() {
             self.ask_for_relays(cx);
         }
-        let far = neighbors.iter().filter(|peer| is_far(cx, **peer)).count();
-        let needs_zone = far > 0 && far * 2 >= neighbors.len() && !self.to_ping.is_empty();
+        let detours = neighbors.iter().filter(|peer| is_detour(cx, **peer)).count();
+        let needs_zone = detours > 0 && detours * 2 >= neighbors.len() && !self.to_ping.is_empty();
         if self.found.len() < MAX_LOCAL {
             self.ping_candidates(cx);
         } else if needs_zone && self.warnings.allows(cx.now, self.pause, 1) {
@@ -260,12 +260,12 @@ impl Search {
 }
 
 fn is_slow(cx: &Context, peer: PeerAddr) -> bool {
-    is_far(cx, peer) || cx.path_state(peer).is_congested(cx.now)
+    is_detour(cx, peer) || cx.path_state(peer).is_congested(cx.now)
 }
 
-/// A peer on the same host may be busy, but it is never far.
-fn is_far(cx: &Context, peer: PeerAddr) -> bool {
+/// A peer on the same host may be busy, but it is never a detour.
+fn is_detour(cx: &Context, peer: PeerAddr) -> bool {
     let ip = peer.socket_addr().ip();
     let is_on_this_host = ip.is_loopback() || ip == cx.me().socket_addr().ip();
-    !is_on_this_host && is_much_longer(cx.path_state(peer).min_rtt(), LOCAL_RTT)
+    !is_on_this_host && cx.path_state(peer).min_rtt() > DETOUR_RTT
 }

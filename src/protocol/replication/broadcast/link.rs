@@ -138,7 +138,8 @@ impl Link {
             role,
             queue: Queue::default(),
             is_awaited: false,
-            leads_to_another_zone: cx.members.own_zone().is_some() && !cx.members.is_near(peer),
+            leads_to_another_zone: cx.members.own_zone().is_some()
+                && !cx.members.is_in_own_zone(peer),
             period,
             sent: VecDeque::new(),
             in_flight: 0,
@@ -185,7 +186,7 @@ impl Link {
     }
 
     /// Whether the last rumor got no ack.
-    pub(super) fn is_silent(&self) -> bool {
+    pub(super) fn has_missed_ack(&self) -> bool {
         self.timeouts > 0
     }
 
@@ -204,7 +205,7 @@ impl Link {
         let shortest = if self.is_blocked_by_shared { SHARED_BACKLOG_AFTER } else { BACKLOG_AFTER };
         let timeout = shortest.max(self.period * 2);
         let is_blocked = self.blocked_since.is_some_and(|since| now - since >= timeout);
-        let is_queue_stuck = is_blocked && self.queue.has_maps() && !self.is_silent();
+        let is_queue_stuck = is_blocked && self.queue.has_maps() && !self.has_missed_ack();
         is_queue_stuck || self.lag(now).is_behind
     }
 
@@ -290,7 +291,7 @@ impl Link {
     fn ack_tenths(&self, window: usize) -> u8 {
         let is_urgent = self.queue.has_records()
             || self.is_awaited
-            || self.is_silent()
+            || self.has_missed_ack()
             || self.in_flight + SAFE_DATAGRAM >= window;
         // The pacer stretches a period by up to a quarter.
         let longest_gap = self.period * 5 / 4;

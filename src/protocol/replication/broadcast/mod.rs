@@ -249,7 +249,7 @@ impl Broadcast {
 
     /// The linked peer that is quickest to reach, among those that are answering.
     pub(crate) fn nearest_peer(&self, cx: &Context) -> Option<PeerAddr> {
-        let answering = self.links.iter().filter(|link| !link.is_silent());
+        let answering = self.links.iter().filter(|link| !link.has_missed_ack());
         answering.map(|link| link.peer).min_by_key(|peer| cx.path_state(*peer).rtt())
     }
 
@@ -260,7 +260,7 @@ impl Broadcast {
 
     /// Whether the mesh may fail to carry changes to or from this node, or its zone.
     pub(crate) fn is_cut_off(&self) -> bool {
-        let silent = self.neighbors().filter(|link| link.is_silent()).count();
+        let silent = self.neighbors().filter(|link| link.has_missed_ack()).count();
         silent > self.neighbors().count() / 2 || self.has_broken_bridge()
     }
 
@@ -272,7 +272,7 @@ impl Broadcast {
     /// Whether a rumor about a peer may be lost or late.
     pub(crate) fn may_miss(&self, now: Instant, peer: PeerAddr) -> bool {
         self.records.is_busy(now)
-            || self.neighbors().any(|link| link.peer != peer && link.is_silent())
+            || self.neighbors().any(|link| link.peer != peer && link.has_missed_ack())
     }
 
     /// How long a writer should wait, if no link keeps up. Slow members don't hold writers up as
@@ -290,7 +290,7 @@ impl Broadcast {
     /// Whether something holds for all links that are answering, and there are some. Direct links
     /// to other zones don't count, because they may pause.
     fn all_links(&self, holds: impl Fn(&Link) -> bool) -> bool {
-        let counts = |link: &&Link| !link.is_silent() && !link.is_direct_to_zone();
+        let counts = |link: &&Link| !link.has_missed_ack() && !link.is_direct_to_zone();
         let mut links = self.links.iter().filter(counts).peekable();
         links.peek().is_some() && links.all(holds)
     }

@@ -43,7 +43,7 @@ pub(super) fn send_to_random(
 /// Picks up to `count` random live peers from this node's zone.
 fn sample_near(members: &Members, count: usize, rng: &mut Rng) -> Vec<PeerAddr> {
     let mut peers = sample(members.alive(), count * DRAWS, rng);
-    peers.retain(|peer| members.is_near(*peer));
+    peers.retain(|peer| members.is_in_own_zone(*peer));
     rng.shuffle(&mut peers);
     peers.truncate(count);
     peers

@@ -61,9 +61,9 @@ impl JoinSources {
     fn draw(&mut self, members: &Members, rng: &mut Rng, announcer: PeerAddr) {
         self.drawn_among = members.alive().len();
         let mut candidates = members.alive().to_vec();
-        if candidates.iter().any(|peer| members.is_near(*peer)) {
-            candidates.retain(|peer| members.is_near(*peer));
-            self.sources.retain(|source| members.is_near(*source));
+        if candidates.iter().any(|peer| members.is_in_own_zone(*peer)) {
+            candidates.retain(|peer| members.is_in_own_zone(*peer));
+            self.sources.retain(|source| members.is_in_own_zone(*source));
         }
         candidates.retain(|peer| !self.sources.contains(peer));
         while self.sources.len() < SOURCES && !candidates.is_empty() {

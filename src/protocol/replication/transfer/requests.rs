@@ -484,9 +484,10 @@ pub(super) fn site(cx: &Context, server: PeerAddr) -> u16 {
     }
     let Some(lowest) = cx.local_peers().next() else { return 0 };
     let mut paths = cx.path_states.iter();
-    let is_zone_local = paths.all(|(peer, path)| !path.is_remote() || !cx.members.is_near(peer));
+    let is_zone_local =
+        paths.all(|(peer, path)| !path.is_remote() || !cx.members.is_in_own_zone(peer));
     let hash = match cx.members.own_zone().filter(|_| is_zone_local) {
-        Some(_) if cx.members.is_near(server) => return 0,
+        Some(_) if cx.members.is_in_own_zone(server) => return 0,
         Some(zone) => seed_hash(zone.as_str()),
         None => generation_hash(lowest.min(cx.me()), 0),
     };

@@ -211,7 +211,7 @@ fn suspicion_lasts_long_enough_for_a_distant_member() {
         world.sim.crash(victim);
         world.sick.insert(victim);
         let is_elsewhere =
-            |node: &PeerAddr| !world.sim.core(*node).unwrap().members().is_near(victim);
+            |node: &PeerAddr| !world.sim.core(*node).unwrap().members().is_in_own_zone(victim);
         let elsewhere: Vec<PeerAddr> =
             world.nodes[..29].iter().copied().filter(is_elsewhere).collect();
         let mut suspected_for = [0.0; 20];
