@@ -2,8 +2,8 @@
 //! guarantees.
 //!
 //! ```sh
-//! cargo run --release -p grapevine-lab --bin torture -- --seeds 500
-//! cargo run --release -p grapevine-lab --bin torture -- --realistic --seeds 20
+//! cargo run --profile checked -p grapevine-lab --bin torture -- --seeds 500
+//! cargo run --profile checked -p grapevine-lab --bin torture -- --realistic --seeds 20
 //! ```
 
 use std::collections::BTreeMap;
@@ -235,7 +235,7 @@ impl Options {
     /// Returns the command that repeats the run with this seed.
     fn command(&self, seed: u64) -> String {
         let mut command = format!(
-            "cargo run --release -p grapevine-lab --bin torture -- --seed {seed} --nodes {}-{}",
+            "cargo run --profile checked -p grapevine-lab --bin torture -- --seed {seed} --nodes {}-{}",
             self.nodes.start(),
             self.nodes.end(),
         );

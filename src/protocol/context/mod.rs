@@ -235,6 +235,10 @@ impl Context {
         self.notices.push_back(notice);
     }
 
+    pub(crate) fn has_notices(&self) -> bool {
+        !self.notices.is_empty()
+    }
+
     pub(crate) fn next_notice(&mut self) -> Option<Notice> {
         if self.notices.is_empty() {
             // Give back the memory after a burst, since a join causes hundreds of notices.

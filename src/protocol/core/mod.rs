@@ -711,6 +711,7 @@ impl Core {
         if !self.has_left() {
             self.receipts.flush(&mut self.cx, |cx| self.broadcast.nearest_peer(cx));
         }
+        debug_assert!(!self.cx.has_notices(), "a notice would carry over to the next step");
         std::mem::swap(&mut self.cx.out, out);
     }
 

@@ -148,6 +148,7 @@ impl Silence {
 
     /// Ends the silence with a new sign of life.
     pub(super) fn heard(&mut self, timeouts: &Timeouts, sign: SignOfLife, extra_timeout: Duration) {
+        debug_assert!(self.is_ended_by(sign));
         match sign.kind {
             // The answer to a probe comes between two regular heartbeats.
             Sign::Regular if self.probes.count == 0 => {

@@ -130,6 +130,7 @@ impl Suspicions {
         cx: &mut Context,
         may_miss: impl Fn(PeerAddr) -> bool,
     ) -> Vec<PeerAddr> {
+        debug_assert!(self.suspects.is_sorted_by(|a, b| a.peer < b.peer));
         let awake = cx.awake;
         self.drop_refuted(awake, &cx.members);
         let mut failed = Vec::new();

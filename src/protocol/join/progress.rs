@@ -274,6 +274,7 @@ impl Join {
     pub(super) fn agree(&mut self, cx: &mut Context, peer: PeerAddr, heartbeat: &Heartbeat) {
         self.phase = Phase::Entries { agreed: cx.now };
         self.known = cx.members.iter().map(|(peer, member)| (peer, member.generation())).collect();
+        debug_assert!(self.known.is_sorted());
         if heartbeat.fingerprint == cx.members.fingerprint() {
             return;
         }

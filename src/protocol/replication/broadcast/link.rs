@@ -282,6 +282,7 @@ impl Link {
             items: batch.items,
             was_awaited,
         });
+        debug_assert!(self.sent.len() <= MAX_SENT);
         size
     }
 
@@ -413,6 +414,10 @@ impl Link {
         if self.sent.front().is_none_or(|oldest| now - oldest.at < ACK_DELAY) {
             return;
         }
+        debug_assert_eq!(
+            self.in_flight,
+            self.sent.iter().filter(|it| it.is_in_flight()).map(|it| it.size).sum::<usize>()
+        );
         let before = cx.path_state(self.peer);
         for sent in &mut self.sent {
             let is_lost = sent.is_in_flight() && sent.at + before.timeout(sent.ack_delay, 0) <= now;

@@ -236,6 +236,7 @@ impl Pull {
 
     /// Fetches a record ahead of the wanted ones. Check [`Pull::can_be_interrupted`] first.
     pub(super) fn put_first(&mut self, key: Key, id: RecordId) {
+        debug_assert!(!self.requests.is_pending(), "its answer would be read as another query's");
         self.postponed.get_or_insert_with(|| std::mem::take(&mut self.wanted));
         self.want(key, id);
     }

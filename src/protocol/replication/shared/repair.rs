@@ -332,6 +332,8 @@ impl Repair {
             self.advance(cx);
         }
         self.update_awaits_table(cx);
+        debug_assert!(self.running.len() <= MAX_PULLS);
+        debug_assert!(self.running.iter().filter(|running| running.is_whole()).count() <= 1);
     }
 
     fn update_awaits_table(&self, cx: &mut Context) {
@@ -507,8 +509,12 @@ impl Repair {
 }
 
 impl Running {
+    fn is_whole(&self) -> bool {
+        self.candidate.is_some_and(|it| it.is_whole())
+    }
+
     fn holds_up(&self, other: &Candidate) -> bool {
-        let are_both_whole = other.is_whole() && self.candidate.is_some_and(|it| it.is_whole());
+        let are_both_whole = other.is_whole() && self.is_whole();
         are_both_whole || self.pull.server.to == other.path.to
     }
 }

@@ -136,6 +136,7 @@ impl Requests {
         server: PeerAddr,
         datagrams: usize,
     ) -> (u32, AnswerLimit) {
+        debug_assert!(!self.is_pending(), "the last request would keep its part of the window");
         let now = cx.now;
         let id = cx.next_request();
         self.accepted.truncate(MAX_FAILURES as usize);
