@@ -12,6 +12,7 @@ use crate::instant::Instant;
 use crate::keyring::{Encryption, KeyId, Keyring, SecretKey, SecretKeyInfo};
 use crate::member::{Name, PeerAddr};
 use crate::node::Node;
+use crate::protocol::logging::log_at;
 use crate::protocol::{Core, Output};
 use crate::sync::{self, AtomicU64, Mutex, Ordering};
 use crate::value::{KEYRING_KEY, Value};
@@ -74,7 +75,7 @@ pub(super) fn publish(core: &mut Core, now: Instant, out: &mut Output) {
         None => core.delete_any(now, KEYRING_KEY, out).map(drop),
     };
     if let Err(error) = published {
-        out.log(log::Level::Warn, format!("cannot publish the encryption key IDs: {error}"));
+        log_at!(out, Warn, Transport, "cannot publish the encryption key IDs: {error}");
     }
 }
 

@@ -8,6 +8,7 @@
 // Here and in every folder, a module may use only the modules declared before it, and a test
 // enforces that. The first group is shared by all components.
 mod clock;
+pub(crate) mod logging;
 pub(crate) mod state;
 pub(crate) mod wire;
 mod path;

@@ -12,6 +12,7 @@ use log::Level;
 use crate::config::{Config, seed_with_port};
 use crate::error::Error;
 use crate::member::PeerAddr;
+use crate::protocol::logging::Subject;
 use crate::protocol::{LogLine, Output};
 use crate::runtime::Runtime;
 use crate::runtime::resolver::Lookups;
@@ -152,7 +153,7 @@ impl Chooser {
             return Err(no_choice(&chooser.candidates, config.interface.as_deref()));
         }
         let message = chooser.describe();
-        log::log!(message.level, "{}", message.text);
+        log::log!(target: message.target, message.level, "{}", message.text);
         Ok(chooser)
     }
 
@@ -257,7 +258,7 @@ impl Chooser {
             }
         };
         let level = if self.is_provisional() { Level::Warn } else { Level::Info };
-        LogLine { level, text }
+        LogLine { level, target: Subject::Join.target(), text }
     }
 }
 

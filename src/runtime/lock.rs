@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::event::Event;
 use crate::instant::Instant;
+use crate::protocol::logging::{Levels, Subject};
 use crate::protocol::{Core, Output};
 use crate::runtime::advertise::Chooser;
 use crate::runtime::port::Port;
@@ -17,9 +18,7 @@ use crate::runtime::transport::Transport;
 use crate::stats::Stats;
 use crate::sync::{self, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering};
 
-/// Log targets. This module only passes the messages on, and its name would suggest a locking bug.
-const PROTOCOL: &str = "grapevine::protocol";
-const TRANSPORT: &str = "grapevine::transport";
+const TRANSPORT: &str = Subject::Transport.target();
 
 pub(crate) struct Runtime {
     core: Mutex<Core>,
@@ -235,6 +234,7 @@ impl Runtime {
         call: impl FnOnce(&mut Core, Instant, &mut Output) -> R,
     ) -> R {
         out.clear();
+        out.levels = Levels::of_logger();
         let mut core = self.core.lock();
         let result = call(&mut core, self.now(), out);
         self.deliver(core, out);
@@ -264,10 +264,7 @@ impl Runtime {
             self.notify();
         }
         for line in &out.log {
-            log::log!(target: PROTOCOL, line.level, "{}", line.text);
-        }
-        for event in &out.events {
-            log_peer_state(event);
+            log::log!(target: line.target, line.level, "{}", line.text);
         }
         for name in &out.resolve {
             self.resolve(name);
@@ -405,24 +402,5 @@ impl Runtime {
         self.interrupt_receiver();
         *self.changes.lock() += 1;
         self.changed.notify_all();
-    }
-}
-
-/// Logs an event if it changes the state of a peer.
-fn log_peer_state(event: &Event) {
-    match event {
-        Event::PeerAlive { peer, name, .. } => {
-            log::info!(target: PROTOCOL, "{} is alive", name.at(*peer))
-        }
-        Event::PeerFailed { peer, name, phi: Some(phi), .. } => {
-            log::info!(target: PROTOCOL, "{} has failed (phi {phi:.1})", name.at(*peer));
-        }
-        Event::PeerFailed { peer, name, .. } => {
-            log::info!(target: PROTOCOL, "{} has failed", name.at(*peer))
-        }
-        Event::PeerLeft { peer, name, .. } => {
-            log::info!(target: PROTOCOL, "{} has left", name.at(*peer))
-        }
-        _ => {}
     }
 }

@@ -314,6 +314,7 @@ impl Engine {
         let core = host.core.as_mut()?;
         let generation = core.generation();
         self.out.clear();
+        self.out.levels = self.trace.levels();
         let result = call(core, local, &mut self.out);
         if core.generation() != generation {
             self.statistics.new_generations += 1;

@@ -4,13 +4,14 @@ use std::fmt::{Display, Write};
 use std::hash::Hasher;
 use std::net::SocketAddr;
 
+use log::LevelFilter;
 use siphasher::sip::SipHasher13;
 
 use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::LogLine;
-use crate::protocol::wire::Message;
+use crate::protocol::logging::Levels;
 use crate::sim::Engine;
 
 #[derive(Default)]
@@ -20,18 +21,17 @@ pub(super) struct Trace {
 }
 
 impl Trace {
+    /// A recording has every line.
+    pub(super) fn levels(&self) -> Levels {
+        if self.text.is_some() { Levels::all(LevelFilter::Trace) } else { Levels::default() }
+    }
+
     /// Adds a datagram that a node receives.
     pub(super) fn datagram(&mut self, now: Instant, at: PeerAddr, from: SocketAddr, bytes: &[u8]) {
         self.hash.write_u64(now.as_micros());
         self.hash.write(&at.to_wire());
         self.hash.write(&PeerAddr::from(from).to_wire());
         self.hash.write(bytes);
-        let Some(text) = &mut self.text else { return };
-        let what = match Message::decode(bytes) {
-            Ok((_, message)) => message.name(),
-            Err(refusal) => refusal.as_str(),
-        };
-        let _ = writeln!(text, "{} {at} <- {from} {what}, {} bytes", Time(now), bytes.len());
     }
 
     /// Adds an event. Formatting its value would take most of the time of a run, so that is left to
@@ -48,7 +48,8 @@ impl Trace {
     /// Adds a log message. It isn't hashed, so that neither the level nor the wording matters.
     pub(super) fn log(&mut self, now: Instant, at: PeerAddr, line: &LogLine) {
         if let Some(text) = &mut self.text {
-            let _ = writeln!(text, "{} {at} {}", Time(now), line.text);
+            let _ =
+                writeln!(text, "{} {at} {} {}: {}", Time(now), line.level, line.target, line.text);
         }
     }
 
@@ -72,8 +73,8 @@ impl Display for Time {
 }
 
 impl Engine {
-    /// Starts recording the run as text: a line for each received datagram, event, log message and
-    /// action. The text grows without limit.
+    /// Starts recording the run as text: each node's log at the level `trace`, and a line for each
+    /// event and action. The text grows without limit.
     pub fn record(&mut self) {
         self.trace.text.get_or_insert_default();
     }

@@ -1,6 +1,7 @@
 //! What this node has measured about the path to each peer. Rumors, transfers, pulls and receipts
 //! all feed the same estimate, and take their timeouts and windows from it.
 
+use std::fmt;
 use std::time::Duration;
 
 use crate::instant::Instant;
@@ -386,6 +387,26 @@ impl PathState {
     }
 }
 
+impl fmt::Display for PathState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.distance() {
+            Some(min_rtt) => write!(f, "RTT {:.1?} (at best {min_rtt:.1?})", self.rtt())?,
+            None => f.write_str("RTT unknown")?,
+        }
+        write!(f, ", {}% loss, timeouts in a row: {}", (self.loss * 100.0) as u32, self.timeouts)
+    }
+}
+
+/// How a path is doing, as the log puts it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
+pub(crate) enum Condition {
+    #[strum(to_string = "clear again")]
+    Clear,
+    Congested,
+    Silent,
+}
+
 /// Whether one round trip is longer than another by more than chance.
 pub(crate) fn is_much_longer(rtt: Duration, other: Duration) -> bool {
     rtt > other * 2 + MIN_LATENESS
@@ -399,6 +420,7 @@ pub(crate) struct PathStates(Vec<Slot>);
 struct Slot {
     peer: PeerAddr,
     used: Instant,
+    logged: Condition,
     path_state: PathState,
 }
 
@@ -424,7 +446,7 @@ impl PathStates {
         }
         let index = self.find(peer).unwrap_or_else(|index| {
             let path_state = PathState::new(guess, now);
-            self.0.insert(index, Slot { peer, used: now, path_state });
+            self.0.insert(index, Slot { peer, used: now, logged: Condition::Clear, path_state });
             index
         });
         self.0[index].used = now;
@@ -465,6 +487,22 @@ impl PathStates {
     /// Whether datagrams beyond the local network have just waited for longer than this.
     pub(crate) fn has_wait_above(&self, now: Instant, limit: Duration) -> bool {
         self.iter().any(|(_, path)| path.is_remote() && path.longest_wait(now) > limit)
+    }
+
+    /// Returns a path whose condition has changed since it was last returned.
+    pub(crate) fn next_change(&mut self, now: Instant) -> Option<(PeerAddr, Condition)> {
+        for slot in &mut self.0 {
+            let condition = match &slot.path_state {
+                path if path.is_silent() => Condition::Silent,
+                path if path.is_congested(now) => Condition::Congested,
+                _ => Condition::Clear,
+            };
+            if condition != slot.logged {
+                slot.logged = condition;
+                return Some((slot.peer, condition));
+            }
+        }
+        None
     }
 
     /// Forgets what is out of date.

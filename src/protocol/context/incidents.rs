@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use log::Level;
-
 use crate::instant::Instant;
 use crate::member::Name;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::output::Output;
+use crate::protocol::logging::log_at;
 
 /// A member's counts are dropped after this long without an incident.
 const KEPT_FOR: Duration = Duration::from_secs(3_600);
@@ -70,11 +69,13 @@ impl Incidents {
         let is_unstable = !history.rate.allows(now, PERIOD, BURST);
         if is_unstable && self.warnings.allows_once_a_minute(now) {
             let History { failures, restarts, .. } = history;
-            let text = format!(
+            log_at!(
+                out,
+                Warn,
+                Membership,
                 "{name} is unstable (recent failures: {failures}, restarts: {restarts}); check its \
                  logs, CPU load and network"
             );
-            out.log(Level::Warn, text);
         }
         if self.members.len() == MAX_MEMBERS {
             self.members.remove(0);

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fastrand::Rng;
-use log::Level;
 
 use crate::config::Config;
 use crate::instant::Instant;
@@ -23,6 +22,7 @@ use crate::protocol::context::departures::Departures;
 use crate::protocol::context::incidents::Incidents;
 use crate::protocol::context::leave_progress::LeaveProgress;
 use crate::protocol::context::output::Output;
+use crate::protocol::logging::{DebugLimits, debug, is_on, log_at};
 use crate::protocol::path::{Path, ReplyBudget, Sender, Tokens};
 use crate::protocol::readiness::Readiness;
 use crate::protocol::state::{KeyCache, Members, Progress, Record, Table};
@@ -134,6 +134,7 @@ pub(crate) struct Context {
     pub(crate) key_cache: KeyCache,
     /// The output of the current call into the core.
     pub(crate) out: Output,
+    pub(crate) debug_limits: DebugLimits,
     /// Reserved keys that have changed since the layers last ran. `None` if there are no layers.
     pub(crate) reserved_changes: Option<Vec<(PeerAddr, Key)>>,
     /// Shared keys that have changed since the layers last ran.
@@ -171,6 +172,7 @@ impl Context {
             seal: Arc::default(),
             key_cache: KeyCache::default(),
             out: Output::new(),
+            debug_limits: DebugLimits::default(),
             reserved_changes: None,
             shared_changes: Vec::new(),
             notices: VecDeque::new(),
@@ -308,6 +310,17 @@ impl Context {
         }
     }
 
+    /// Logs the paths that have become congested or silent, or have recovered.
+    pub(crate) fn log_paths(&mut self) {
+        if !is_on!(self.out, Debug, Paths) {
+            return;
+        }
+        while let Some((peer, condition)) = self.path_states.next_change(self.now) {
+            let path = self.path_state(peer);
+            debug!(self, Paths, "the path to {} is {condition}: {path}", self.members.label(peer));
+        }
+    }
+
     /// The path to a peer, or to an unknown address.
     pub(crate) fn path_to(&self, peer: PeerAddr) -> Path {
         let to = peer.socket_addr();
@@ -338,6 +351,7 @@ impl Context {
             self.out.discard_last_datagram();
             return 0;
         }
+        log_at!(self.out, Trace, Transport, "sent {} to {to}, {sent} bytes", message.name());
         self.stats.datagrams_sent += 1;
         self.stats.bytes_sent += sent as u64;
         if let Some(contact) = self.members.contact_mut(PeerAddr::from(to)) {
@@ -430,9 +444,13 @@ impl Context {
         let count = self.stats.refused.count(reason);
         let name = reason.as_str();
         if self.refusal_logs[reason as usize].allows_once_a_minute(self.now) {
-            let level = if reason.is_usual() { Level::Debug } else { Level::Warn };
-            let text = format!("refused a datagram from {from}: {reason} ({name}: {count} so far)");
-            self.out.log(level, text);
+            let text =
+                format_args!("refused a datagram from {from}: {reason} ({name}: {count} so far)");
+            if reason.is_usual() {
+                debug!(self, Transport, "{text}");
+            } else {
+                log_at!(self.out, Warn, Transport, "{text}");
+            }
         }
     }
 }
@@ -495,6 +513,14 @@ mod tests {
             cx.path_state(new).timeout(Duration::ZERO, 0)
         });
         assert!(soon > ms(700) && later == ms(21), "{soon:?}, {later:?}");
+    }
+
+    #[test]
+    fn log_level_that_is_off_evaluates_nothing() {
+        let mut cx = Context::with_peers(0);
+        let costly = || -> u32 { panic!("an argument was evaluated") };
+        log_at!(cx.out, Info, Join, "{}", costly());
+        debug!(cx, Join, "{}", costly());
     }
 
     #[test]

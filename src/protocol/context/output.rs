@@ -1,5 +1,6 @@
 //! The results of a call into the core.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use log::Level;
 
 use crate::event::Event;
+use crate::protocol::logging::{Levels, Subject, log_at};
 use crate::protocol::wire::{HEAD_BYTES, NO_KEY, SEALED_ENVELOPE_BYTES, Seal};
 
 /// Datagrams to send, events to publish, hostnames to resolve and messages to log. Reuse an
@@ -27,6 +29,8 @@ pub struct Output {
     pub has_progress: bool,
     /// Log messages. Write them with no lock held, because a logger can run arbitrary code.
     pub log: Vec<LogLine>,
+    /// The log messages that the caller wants.
+    pub(crate) levels: Levels,
 }
 
 /// A datagram in one of the buffers.
@@ -52,6 +56,8 @@ enum Form {
 pub struct LogLine {
     /// The level.
     pub level: Level,
+    /// The subject, such as `grapevine::detector`.
+    pub target: &'static str,
     /// The text.
     pub text: String,
 }
@@ -150,13 +156,24 @@ impl Output {
     /// Reports that this node was paused.
     pub(crate) fn paused(&mut self, duration: Duration) {
         self.events.push(Event::Paused { duration });
-        let text = format!(
+        log_at!(
+            self,
+            Warn,
+            Detector,
             "this node was paused for {duration:.1?}; peers may have reported it as failed"
         );
-        self.log(Level::Warn, text);
     }
 
-    pub(crate) fn log(&mut self, level: Level, text: String) {
-        self.log.push(LogLine { level, text });
+    #[cold]
+    pub(crate) fn log(&mut self, level: Level, subject: Subject, text: fmt::Arguments<'_>) {
+        self.log.push(LogLine { level, target: subject.target(), text: fmt::format(text) });
+    }
+
+    #[cold]
+    pub(crate) fn debug(&mut self, subject: Subject, skipped: u64, text: fmt::Arguments<'_>) {
+        if skipped == 0 {
+            return self.log(Level::Debug, subject, text);
+        }
+        self.log(Level::Debug, subject, format_args!("{text} ({skipped} earlier lines skipped)"));
     }
 }

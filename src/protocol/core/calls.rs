@@ -15,6 +15,8 @@ use crate::protocol::context::output::Output;
 use crate::protocol::core::Core;
 use crate::protocol::detector::ping::PingId;
 use crate::protocol::join::{Answer, JoinId};
+#[cfg(feature = "encryption")]
+use crate::protocol::logging::log_at;
 use crate::protocol::membership;
 use crate::protocol::membership::maps;
 use crate::protocol::state::{Map, Members, Record};
@@ -448,16 +450,20 @@ impl Core {
     /// Calls [`Core::set_keyring`] and logs the change.
     pub(crate) fn change_keyring(&mut self, keyring: Option<Keyring>, out: &mut Output) {
         self.set_keyring(keyring);
-        let text = match self.keyring() {
-            None => "the keyring was removed: encryption is off".to_owned(),
+        match self.keyring() {
+            None => log_at!(out, Info, Transport, "the keyring was removed: encryption is off"),
             Some(keyring) => {
                 let ids: Vec<String> = keyring.keys().map(|key| key.id().to_string()).collect();
                 let ids = ids.join(", ");
                 let mode = keyring.encryption();
-                format!("the keyring has changed: {ids} (encryption: {mode})")
+                log_at!(
+                    out,
+                    Info,
+                    Transport,
+                    "the keyring has changed: {ids} (encryption: {mode})"
+                );
             }
-        };
-        out.log(log::Level::Info, text);
+        }
     }
 
     /// The encryption keys and their counters, starting with the primary key.

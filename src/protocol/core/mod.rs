@@ -27,7 +27,7 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
 use crate::protocol::admission::{Admission, Admitted};
-use crate::protocol::clock::AwakeClock;
+use crate::protocol::clock::{AwakeClock, Limiter};
 use crate::protocol::context::output::Output;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::detector::failure_notices::FailureNotices;
@@ -36,6 +36,7 @@ use crate::protocol::detector::{Isolation, Observers, RttCheck, Suspicions};
 use crate::protocol::join::{Answer, Joiner};
 use crate::protocol::layer::Layers;
 use crate::protocol::layer::departure_gossip;
+use crate::protocol::logging::{debug, log_at};
 use crate::protocol::membership::hearsay::{self, SentAs};
 use crate::protocol::membership::{self, NameConflicts, Refutation};
 use crate::protocol::membership::{maps, view};
@@ -55,12 +56,15 @@ use crate::zone::Zone;
 /// Unknown members in a comparison are spread as rumors only if there are at most this many. Any
 /// more, and it is this node that is new.
 const MAX_NEW: usize = 8;
+/// A throttled host pauses many times a second, which would crowd out the other debug lines.
+const PAUSE_LOG_PERIOD: Duration = Duration::from_secs(10);
 
 /// The protocol state of one member of a cluster. It does no I/O.
 #[derive(Debug)]
 pub struct Core {
     cx: Context,
     clock: AwakeClock,
+    pause_logs: Limiter,
     admission: Admission,
     joiner: Joiner,
     refutation: Refutation,
@@ -112,6 +116,7 @@ impl Core {
         cx.epoch_ms = unix_ms.saturating_sub(now.as_micros() / 1_000);
         let mut core = Core {
             clock: AwakeClock::new(now),
+            pause_logs: Limiter::default(),
             admission: Admission::default(),
             joiner: Joiner::new(&mut cx),
             name_conflicts: NameConflicts::default(),
@@ -302,8 +307,8 @@ impl Core {
             // A new report must replace the suspicion that an earlier one has left behind.
             core.route_notices();
             let may_miss = |peer| core.broadcast.may_miss(now, peer);
-            for peer in core.suspicions.handle_deadline(&mut core.cx, may_miss) {
-                core.observers.failed(&mut core.cx, peer);
+            for unrefuted in core.suspicions.handle_deadline(&mut core.cx, may_miss) {
+                core.observers.failed(&mut core.cx, unrefuted);
             }
         });
     }
@@ -319,13 +324,22 @@ impl Core {
         self.step(now, out, |core| {
             core.cx.stats.datagrams_received += 1;
             core.cx.stats.bytes_received += datagram.len() as u64;
+            let size = datagram.len();
             if core.cx.is_provisional() {
+                log_at!(core.cx.out, Trace, Transport, "ignored {size} bytes from {from}");
                 return;
             }
             let mut buffer = std::mem::take(&mut core.opened);
-            core.cx.reply_budget = Some(ReplyBudget::new(from, datagram.len()));
-            let result = Message::open(datagram, &core.cx.seal, &mut buffer)
-                .and_then(|opened| core.handle_opened(from, &opened, datagram.len()));
+            core.cx.reply_budget = Some(ReplyBudget::new(from, size));
+            let opened = Message::open(datagram, &core.cx.seal, &mut buffer);
+            log_at!(
+                core.cx.out,
+                Trace,
+                Transport,
+                "received {} from {from}, {size} bytes",
+                opened.as_ref().map_or_else(|reason| reason.as_str(), |it| it.message.name())
+            );
+            let result = opened.and_then(|opened| core.handle_opened(from, &opened, size));
             if let Err(reason) = result {
                 core.cx.refuse(reason, from);
                 core.joiner.refused(&core.cx, from, reason);
@@ -543,6 +557,9 @@ impl Core {
 
     fn route_records(&mut self, sender: &Sender, records: &[Record], sent_as: SentAs) {
         let cx = &mut self.cx;
+        if sent_as == SentAs::Repair {
+            anti_entropy::log_differences(cx, sender.peer, records);
+        }
         let unknown = records.iter().filter(|record| cx.members.get(record.peer).is_none());
         let are_recent = sent_as == SentAs::Rumor || unknown.count() <= MAX_NEW;
         for record in records {
@@ -603,7 +620,7 @@ impl Core {
                 Notice::Suspected(peer) => self.suspicions.begin(cx, peer),
                 Notice::Returned(peer) => {
                     self.observers.refuted(cx.awake, &cx.members, peer);
-                    self.suspicions.refuted(cx.awake);
+                    self.suspicions.refuted(cx, peer);
                     self.anti_entropy.catch_up();
                     self.repair.catch_up(cx.now);
                 }
@@ -648,6 +665,14 @@ impl Core {
             self.cx.stats.pauses += 1;
             if pause >= AwakeClock::LONG_PAUSE {
                 self.resume(pause);
+            } else if self.pause_logs.allows(now, PAUSE_LOG_PERIOD, 1) {
+                debug!(
+                    self.cx,
+                    Detector,
+                    "a timer fired {pause:.1?} late, so this host may be short of CPU time (pauses \
+                     so far: {})",
+                    self.cx.stats.pauses
+                );
             }
         }
     }
@@ -711,6 +736,7 @@ impl Core {
         if !self.has_left() {
             self.receipts.flush(&mut self.cx, |cx| self.broadcast.nearest_peer(cx));
         }
+        self.cx.log_paths();
         debug_assert!(!self.cx.has_notices(), "a notice would carry over to the next step");
         std::mem::swap(&mut self.cx.out, out);
     }

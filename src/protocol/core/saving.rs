@@ -2,13 +2,12 @@
 
 use std::io;
 
-use log::Level;
-
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::protocol::context::output::Output;
 use crate::protocol::core::Core;
 use crate::protocol::join::SavedTable;
+use crate::protocol::logging::log_at;
 use crate::protocol::replication::shared::{self, Downtime};
 use crate::protocol::saving::{ENCRYPTION_REQUIRED, LostFiles, PEERS, Save, Saved, Saver, damaged};
 
@@ -66,7 +65,7 @@ impl Core {
                 "no member has taken over the shared keys from this node, which has no `data_dir`; \
                  members that have one, or that are still running, keep their own copies"
             };
-            out.log(Level::Warn, text.to_owned());
+            log_at!(out, Warn, Storage, "{text}");
         }
     }
 

@@ -8,12 +8,11 @@
 
 use std::time::Duration;
 
-use log::Level;
-
 use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
+use crate::protocol::logging::log_at;
 use crate::protocol::path::Sender;
 use crate::protocol::state::Members;
 use crate::protocol::wire::{Message, Ping};
@@ -106,7 +105,7 @@ impl FailureNotices {
         let Some(peer) = self.reporter.take_if(|_| is_due) else { return };
         self.last_event = Some(cx.now);
         let name = cx.members.name(peer);
-        cx.out.log(Level::Info, format!("{} had reported this node as failed", name.at(peer)));
+        log_at!(cx.out, Info, Detector, "{} had listed this node as failed", name.at(peer));
         cx.out.events.push(Event::ReportedFailed { peer, name });
     }
 }

@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use log::Level;
-
 use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::detector::suspicion::round_with;
+use crate::protocol::logging::log_at;
 use crate::protocol::membership;
 
 /// The maximum number of intervals by which dropped datagrams can delay a failure. There has to be
@@ -64,7 +63,7 @@ impl Isolation {
         self.is_isolated = false;
         self.deadline = None;
         cx.out.events.push(Event::Reconnected);
-        cx.out.log(Level::Info, format!("no longer isolated: heard from {sender}"));
+        log_at!(cx.out, Info, Detector, "no longer isolated: heard from {sender}");
         cx.notify(Notice::Returned(cx.me()));
         true
     }
@@ -95,10 +94,14 @@ impl Isolation {
         };
         self.deadline = Some(cx.awake + wait);
         cx.out.events.push(Event::Isolated);
-        let text = "isolated: no datagrams are arriving from any member; a firewall may be \
-                    blocking UDP, `bind` or `advertise` may be wrong, or every other member may \
-                    have stopped; will keep trying";
-        cx.out.log(Level::Warn, text.to_owned());
+        log_at!(
+            cx.out,
+            Warn,
+            Detector,
+            "isolated: no datagrams are arriving from any member; a firewall may be blocking UDP, \
+             `bind` or `advertise` may be wrong, or every other member may have stopped; will keep \
+             trying"
+        );
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
@@ -113,6 +116,14 @@ impl Isolation {
             return;
         }
         self.deadline = None;
+        log_at!(
+            cx.out,
+            Info,
+            Detector,
+            "giving up on all peers, because nothing has arrived for {:.1?}; nobody has confirmed \
+             that they are down",
+            cx.awake - self.last_heard.unwrap_or(cx.awake)
+        );
         // Duplicates go first, so that no name passes to a member that is about to fail as well.
         let (duplicates, holders): (Vec<PeerAddr>, Vec<PeerAddr>) =
             cx.members.alive().iter().partition(|peer| cx.members.is_duplicate(**peer));

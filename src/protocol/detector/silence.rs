@@ -1,5 +1,6 @@
 //! What an observer knows about one member's silence, and when that calls for a probe or a report.
 
+use std::fmt::{self, Write};
 use std::time::Duration;
 
 use crate::config::Config;
@@ -9,11 +10,14 @@ use crate::protocol::congestion::ACCESS_LINK_RTT;
 use crate::protocol::detector::phi::{Detector, Parameters};
 use crate::protocol::detector::suspicion::shortest_suspicion;
 use crate::protocol::detector::tuning::Tuning;
+use crate::protocol::state::Members;
 use crate::protocol::wire::Report;
 
 /// A silent member is reported after this many unanswered probes, or earlier if another observer
 /// confirms the silence.
 const UNANSWERED: u8 = 3;
+/// How many of the members that were asked go into the evidence. That covers the first round.
+const MAX_OPINIONS: usize = 7;
 /// The φ at which an observer sends the first probe.
 const FIRST_PROBE_PHI: f64 = 3.0;
 /// The minimum that `DetectorConfig::tolerance` adds to a timeout, however short the interval. A
@@ -35,6 +39,8 @@ pub(super) struct Silence {
     counter: u64,
     detector: Detector,
     probes: Probes,
+    /// The members that were asked during those probes.
+    opinions: Vec<(PeerAddr, Opinion)>,
     /// Extra silence to tolerate, because earlier reports were refuted.
     extra_timeout: Duration,
     /// The round trip to the member without any queue, if this node has any idea of it.
@@ -57,6 +63,30 @@ pub(super) enum Sign {
     Answer,
     Keepalive,
     RelayedBy(PeerAddr),
+}
+
+/// What another member has said about a silent one.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Opinion {
+    Outstanding,
+    NoHeartbeat,
+    SilentFor(Duration),
+}
+
+impl Opinion {
+    pub(super) fn of(report: &Report) -> Self {
+        if report.counter == 0 { Opinion::NoHeartbeat } else { Opinion::SilentFor(report.age) }
+    }
+}
+
+impl fmt::Display for Opinion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Opinion::Outstanding => f.write_str("didn't answer"),
+            Opinion::NoHeartbeat => f.write_str("knew nothing, and was left to probe it"),
+            Opinion::SilentFor(age) => write!(f, "last heard from it {age:.1?} earlier"),
+        }
+    }
 }
 
 /// Who gets a probe.
@@ -104,6 +134,7 @@ impl Silence {
         let mut audience = Audience::Member;
         if earlier == 0 {
             self.probes.first = awake;
+            self.opinions.clear();
         } else if awake >= timeouts.asks_others_from(self) {
             self.probes.asked_others.get_or_insert(awake);
             audience = Audience::OthersToo;
@@ -120,6 +151,13 @@ impl Silence {
         (audience, verdict)
     }
 
+    /// Notes that another member has been asked for a second opinion.
+    pub(super) fn asked(&mut self, other: PeerAddr) {
+        if self.opinions.len() < MAX_OPINIONS && self.opinions.iter().all(|(it, _)| *it != other) {
+            self.opinions.push((other, Opinion::Outstanding));
+        }
+    }
+
     /// Notes another member's answer to a probe, and returns the heartbeat that it vouches for.
     /// Unless that [ends](Silence::is_ended_by) the silence, it confirms it.
     pub(super) fn second_opinion(
@@ -130,6 +168,9 @@ impl Silence {
     ) -> Option<SignOfLife> {
         if self.probes.count == 0 {
             return None;
+        }
+        if let Some((_, opinion)) = self.opinions.iter_mut().find(|(it, _)| *it == from) {
+            *opinion = Opinion::of(report);
         }
         self.probes.is_way_open |= awake - self.probes.last > ACCESS_LINK_RTT / 2;
         self.probes.others_answered.get_or_insert(awake);
@@ -177,6 +218,41 @@ impl Silence {
     pub(super) fn excused(&mut self) {
         self.probes = Probes::default();
         self.detector.skip_interval();
+    }
+
+    /// Describes the silence so far, for the log.
+    pub(super) fn evidence(&self, awake: Instant, members: &Members) -> String {
+        let mut text =
+            format!("silent for {:.1?} despite {} probes", self.length(awake), self.probes.count);
+        if self.opinions.is_empty() {
+            text += "; nobody else was asked";
+        }
+        for (other, opinion) in &self.opinions {
+            let _ = write!(text, "; {} {opinion}", members.name(*other));
+        }
+        text
+    }
+
+    /// Says why the next probe is due, for the log.
+    pub(super) fn reason_to_probe(&self, awake: Instant) -> String {
+        let Probes { count, last, .. } = self.probes;
+        if count == 0 {
+            return format!("no heartbeat for {:.1?}", self.length(awake));
+        }
+        let rtt =
+            self.distance.map_or("an unknown RTT".to_owned(), |rtt| format!("an RTT of {rtt:.1?}"));
+        format!("no answer to probe {count} within {:.1?}, which allows for {rtt}", awake - last)
+    }
+
+    pub(super) fn length(&self, awake: Instant) -> Duration {
+        awake - self.detector.last().unwrap_or(self.since)
+    }
+
+    /// Whether the probe with this number belongs in the log. A member's very first one is routine,
+    /// and those of a long outage say nothing new.
+    pub(super) fn is_notable(&self, probe: u8) -> bool {
+        let first = if self.counter == 0 { 2 } else { 1 };
+        (first..=2 * UNANSWERED).contains(&probe)
     }
 
     pub(super) fn is_ended_by(&self, sign: SignOfLife) -> bool {

@@ -17,6 +17,7 @@ use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
 use crate::protocol::detector::distance::{distance, local_delay};
+use crate::protocol::logging::debug;
 use crate::protocol::state::Members;
 
 const ROUNDS: u32 = 3;
@@ -46,6 +47,13 @@ struct Suspicion {
     /// When the suspect was first heard from. Later datagrams don't count, or replays could keep it
     /// alive.
     heard: Option<Instant>,
+}
+
+/// A suspicion that has run out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Unrefuted {
+    pub(super) peer: PeerAddr,
+    pub(super) lasted: Duration,
 }
 
 /// The peers under suspicion. Times are on the awake clock, which stops during pauses.
@@ -83,6 +91,13 @@ impl Suspicions {
     pub(crate) fn begin(&mut self, cx: &mut Context, peer: PeerAddr) {
         let asks = cx.rng.usize(..=cx.members.alive().len()) < ASKING as usize;
         let due = cx.awake + round_with(cx, peer);
+        debug!(
+            cx,
+            Detector,
+            "suspecting {}, which has {:.1?} to refute a report of its failure",
+            cx.members.label(peer),
+            (due - cx.awake) * ROUNDS
+        );
         let asked = asks.then_some(0);
         let suspicion = Suspicion {
             peer,
@@ -101,8 +116,17 @@ impl Suspicions {
     }
 
     /// Notes that this node or a peer has refuted a report.
-    pub(crate) fn refuted(&mut self, awake: Instant) {
-        self.extends_until = awake + EXTENSION;
+    pub(crate) fn refuted(&mut self, cx: &mut Context, peer: PeerAddr) {
+        self.extends_until = cx.awake + EXTENSION;
+        if let Ok(index) = self.find(peer) {
+            debug!(
+                cx,
+                Detector,
+                "{} has refuted the suspicion after {:.1?}",
+                cx.members.label(peer),
+                cx.awake - self.suspects[index].began
+            );
+        }
     }
 
     /// Notes a datagram from a peer. If that is a suspect, its refutation is a round trip away.
@@ -129,7 +153,7 @@ impl Suspicions {
         &mut self,
         cx: &mut Context,
         may_miss: impl Fn(PeerAddr) -> bool,
-    ) -> Vec<PeerAddr> {
+    ) -> Vec<Unrefuted> {
         debug_assert!(self.suspects.is_sorted_by(|a, b| a.peer < b.peer));
         let awake = cx.awake;
         self.drop_refuted(awake, &cx.members);
@@ -160,18 +184,32 @@ impl Suspicions {
             }
             let for_outage = if awake < self.extends_until { EXTENSION } else { Duration::ZERO };
             let for_load = (local_delay(cx) * ROUNDS).min(LONGEST_RTT);
-            let extension = for_outage.max(for_load).max(extension_for_distance(cx, peer));
-            let extended = *suspicion.rounds_ended.get_or_insert(awake) + extension;
-            // The suspect may have turned out to be farther away than the first rounds assumed.
-            suspicion.due = extended.max(suspicion.began + round * ROUNDS);
-            if let Some(heard) = suspicion.heard {
-                suspicion.due = suspicion.due.max(heard + LONGEST_RTT);
-            }
-            if suspicion.due <= awake {
-                failed.push(peer);
+            let ended = *suspicion.rounds_ended.get_or_insert(awake);
+            let refutation = suspicion.heard.map_or(awake, |heard| heard + LONGEST_RTT);
+            let extensions = [
+                (ended + for_outage, "another report has just proved false"),
+                (ended + for_load, "a refutation may be as late as recent answers"),
+                (ended + extension_for_distance(cx, peer), "its distance is unknown"),
+                (suspicion.began + round * ROUNDS, "it is farther away than was assumed"),
+                (refutation, "a datagram has come from it"),
+            ];
+            match extensions.into_iter().max_by_key(|(due, _)| *due) {
+                Some((due, reason)) if due > awake => {
+                    suspicion.due = due;
+                    debug!(
+                        cx,
+                        Detector,
+                        "extending the suspicion of {} by {:.1?}, because {reason}",
+                        cx.members.label(peer),
+                        due - awake
+                    );
+                }
+                _ => failed.push(Unrefuted { peer, lasted: awake - suspicion.began }),
             }
         }
-        self.suspects.retain(|suspicion| failed.binary_search(&suspicion.peer).is_err());
+        self.suspects.retain(|suspicion| {
+            failed.binary_search_by_key(&suspicion.peer, |it| it.peer).is_err()
+        });
         self.suspects.shrink_to(self.suspects.len() * 2);
         self.deadline = self.suspects.iter().map(|suspicion| suspicion.due).min();
         failed

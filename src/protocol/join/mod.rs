@@ -14,14 +14,13 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use log::Level;
-
 use crate::config::seed_with_port;
 use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::{MemberState, ParsePeerAddrError, PeerAddr};
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
+use crate::protocol::logging::{debug, log_at};
 use crate::protocol::membership::view;
 use crate::protocol::readiness::{self, Facts, Heard, Readiness, Role, Waited};
 use crate::protocol::replication::anti_entropy::agrees_on_members;
@@ -245,7 +244,7 @@ impl Joiner {
     // Answers.
 
     /// Handles the answer to the contact with this ID. Returns whether that contact was pending.
-    pub(super) fn answered(&mut self, cx: &Context, id: u32, answer: &Answer) -> bool {
+    pub(super) fn answered(&mut self, cx: &mut Context, id: u32, answer: &Answer) -> bool {
         let Some(FirstContact { to, sent, .. }) = self.contacts.take(cx.now, id) else {
             return false;
         };
@@ -255,6 +254,7 @@ impl Joiner {
         let is_prompt = cx.now - sent <= MAX_ECHO_DELAY;
         let is_replay = *answer == Answer::Echo && !(is_own_port && is_prompt);
         if !is_replay {
+            debug!(cx, Join, "{to} {answer} (RTT {:.1?})", cx.now - sent);
             self.note_answer(to, answer);
         }
         if let Answer::Member(peer) = answer {
@@ -321,7 +321,7 @@ impl Joiner {
             } else {
                 Heard::Newcomer
             };
-            cx.readiness = readiness::next(cx.readiness, Facts { heard, ..self.facts(cx) });
+            cx.readiness = next_readiness(cx, Facts { heard, ..self.facts(cx) });
             if cx.readiness == Readiness::Fetching {
                 self.initial.agree(cx, peer, heartbeat);
             }
@@ -491,7 +491,7 @@ impl Joiner {
             return;
         }
         self.initial.advance(cx, &is_fetching);
-        let next = readiness::next(cx.readiness, self.facts(cx));
+        let next = next_readiness(cx, self.facts(cx));
         if next != Readiness::Ready {
             cx.readiness = next;
         } else {
@@ -503,9 +503,13 @@ impl Joiner {
                 cx.notify(Notice::StartedCluster);
             }
             if self.has_recalled_peers && cx.members.is_empty() {
-                let text = "no remembered peer has answered; until one does, the shared keys may \
-                            be out of date, and new writes are only on this node's disk";
-                cx.out.log(Level::Warn, text.to_owned());
+                log_at!(
+                    cx.out,
+                    Warn,
+                    Join,
+                    "no remembered peer has answered; until one does, the shared keys may be out \
+                     of date, and new writes are only on this node's disk"
+                );
             }
         }
     }
@@ -517,9 +521,13 @@ impl Joiner {
         if is_late && self.saved_table == SavedTable::Found && !cx.is_table_readable() {
             cx.has_booted_offline = true;
             cx.out.has_progress = true;
-            let text = "this node hasn't joined yet, so it is using its saved shared keys, which \
-                        may be out of date; it isn't ready and rejects writes until it has joined";
-            cx.out.log(Level::Warn, text.to_owned());
+            log_at!(
+                cx.out,
+                Warn,
+                Join,
+                "this node hasn't joined yet, so it is using its saved shared keys, which may be \
+                 out of date; it isn't ready and rejects writes until it has joined"
+            );
         }
     }
 
@@ -622,8 +630,12 @@ impl Joiner {
             None => return,
         };
         if self.warnings.allows_once_a_minute(cx.now) {
-            let text = format!("cannot finish joining: {cause}; use the same limits on all nodes");
-            cx.out.log(Level::Error, text);
+            log_at!(
+                cx.out,
+                Error,
+                Join,
+                "cannot finish joining: {cause}; use the same limits on all nodes"
+            );
         }
     }
 
@@ -637,10 +649,25 @@ impl Joiner {
         if is_stuck && self.warnings.allows_once_a_minute(cx.now) {
             let problem =
                 if cx.members.is_empty() { "no seed has answered" } else { "still joining" };
-            let text = format!("{problem}: {}; will retry", self.report(cx, None));
-            cx.out.log(Level::Warn, text);
+            log_at!(cx.out, Warn, Join, "{problem}: {}; will retry", self.report(cx, None));
         }
     }
+}
+
+/// Applies the rules of readiness, and logs a change.
+fn next_readiness(cx: &mut Context, facts: Facts) -> Readiness {
+    let next = readiness::next(cx.readiness, facts);
+    if next != cx.readiness {
+        let Facts { role, waited, heard, fetch, .. } = facts;
+        debug!(
+            cx,
+            Join,
+            "readiness goes from {:?} to {next:?} (role: {role:?}, heard: {heard:?}, waited: \
+             {waited:?}, fetch: {fetch:?})",
+            cx.readiness
+        );
+    }
+    next
 }
 
 /// Ends the initial join.
@@ -652,9 +679,13 @@ fn become_ready(cx: &mut Context) {
     view::settle_names(cx);
     cx.out.events.push(Event::Ready);
     cx.out.has_progress = true;
-    let text = match cx.members.alive().len() {
-        0 => "found no running cluster, so this node is starting a new cluster".to_owned(),
-        peers => format!("joined a cluster of {} members", peers + 1),
-    };
-    cx.out.log(Level::Info, text);
+    match cx.members.alive().len() {
+        0 => log_at!(
+            cx.out,
+            Info,
+            Join,
+            "found no running cluster, so this node is starting a new cluster"
+        ),
+        peers => log_at!(cx.out, Info, Join, "joined a cluster of {} members", peers + 1),
+    }
 }

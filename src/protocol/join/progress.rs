@@ -15,6 +15,7 @@ use crate::member::PeerAddr;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::join::contacts::Contacts;
 use crate::protocol::join::seed::{Answer, Seed};
+use crate::protocol::logging::{debug, is_on};
 use crate::protocol::membership;
 use crate::protocol::readiness::{Fetch, Waited};
 use crate::protocol::state::{Members, Peer, Progress};
@@ -27,6 +28,8 @@ const FIRST_FAN_OUT: usize = 3;
 const MAX_FAN_OUT: usize = 48;
 /// The factor by which a node extends its wait when silence proves little.
 const LONG_TIMEOUT_FACTOR: u32 = 10;
+/// The longest time between two debug lines about what a join is waiting for.
+const MAX_LOG_PAUSE: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Join {
@@ -39,6 +42,7 @@ pub(super) struct Join {
     known: Vec<(PeerAddr, u64)>,
     began: Instant,
     next_attempt: Instant,
+    next_log: Instant,
     backoff: Duration,
     fan_out: usize,
     /// When the wait began for a running cluster to answer, or to find this node.
@@ -85,6 +89,7 @@ impl Join {
             known: Vec::new(),
             began: now,
             next_attempt: now,
+            next_log: now + FIRST_BACKOFF,
             backoff: FIRST_BACKOFF.min(interval / 2),
             fan_out: FIRST_FAN_OUT,
             waiting_since: now,
@@ -193,7 +198,7 @@ impl Join {
         for seed in self.seeds.iter_mut().filter(|seed| seed.name() == name) {
             let had_addresses = seed.addresses().next().is_some();
             let was_seed = self.is_seed || seed.includes(cx.me());
-            seed.resolved(result, &mut cx.rng);
+            seed.resolved(cx, result);
             // Other new addresses don't restart the wait. If DNS returned a few at a time, the wait
             // would never end.
             let has_become_seed = !was_seed && seed.includes(cx.me());
@@ -225,6 +230,7 @@ impl Join {
             return 0;
         }
         self.schedule_attempt(cx.now);
+        self.log_wait(cx);
         let random_peer = cx.sample(1).pop();
         if let Some(peer) = random_peer {
             cx.notify(Notice::Compare(peer));
@@ -251,6 +257,37 @@ impl Join {
             cx.send_probe(peer);
         }
         fan_out
+    }
+
+    /// Logs what the join is waiting for, each time that its length has doubled.
+    fn log_wait(&mut self, cx: &mut Context) {
+        if is_on!(cx.out, Debug, Join) && !self.is_done() && cx.now >= self.next_log {
+            let waited = cx.now - self.began;
+            self.next_log = cx.now + waited.min(MAX_LOG_PAUSE);
+            debug!(cx, Join, "after {waited:.1?}, the join is waiting for {}", self.awaited(cx));
+        }
+    }
+
+    fn awaited(&self, cx: &Context) -> String {
+        let members = &cx.members;
+        let (what, peer, count) = match (&self.phase, members.pending().next()) {
+            (_, Some(peer)) if members.is_doubted(peer) => {
+                ("a sign of life", peer, members.pending().count())
+            }
+            (_, Some(peer)) => ("the keys", peer, members.pending().count()),
+            (Phase::Values { versions, .. }, _) if !versions.is_empty() => {
+                ("large values", versions[0].0, versions.len())
+            }
+            (Phase::Entries { .. }, _) if cx.awaits_table => {
+                return format!("the shared keys, of which it has {}", cx.table.size().keys);
+            }
+            (Phase::Entries { .. }, _) => return "the answers to its last requests".to_owned(),
+            _ if self.seeds.is_empty() => return "a running cluster to find this node".to_owned(),
+            _ => {
+                return format!("a member that is ready: {}", self.report(cx).join("; "));
+            }
+        };
+        format!("{what} from {} (members to go: {count})", members.label(peer))
     }
 
     fn schedule_attempt(&mut self, now: Instant) {

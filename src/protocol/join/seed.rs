@@ -4,12 +4,14 @@
 //! lead to the cluster a moment later.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::net::SocketAddr;
 
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::context::output::Output;
 use crate::protocol::join::contacts::{ANYONE, Contacts};
+use crate::protocol::logging::{debug, is_on};
 use crate::protocol::state::Members;
 use crate::protocol::wire::seed_hash;
 
@@ -33,6 +35,19 @@ pub(crate) enum Answer {
     /// The contact came back to this node.
     Echo,
     OtherCluster(String),
+}
+
+impl fmt::Display for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Answer::NotAsked => f.write_str("has not been contacted yet"),
+            Answer::NotSent(why) => write!(f, "cannot be reached ({why})"),
+            Answer::Pending => f.write_str("does not answer"),
+            Answer::Member(peer) => write!(f, "has answered, and advertises {peer}"),
+            Answer::Echo => f.write_str("sent this node's own datagram back"),
+            Answer::OtherCluster(name) => write!(f, "belongs to the cluster {name:?}"),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -135,22 +150,26 @@ impl Seed {
 
     /// Handles the result of a lookup. New addresses go to the front of the line. If the lookup
     /// failed, the old addresses are kept.
-    pub(super) fn resolved(
-        &mut self,
-        result: Result<&[SocketAddr], &str>,
-        rng: &mut fastrand::Rng,
-    ) {
+    pub(super) fn resolved(&mut self, cx: &mut Context, result: Result<&[SocketAddr], &str>) {
         let mut addrs = match result {
             Ok(addrs) => addrs.to_vec(),
             Err(problem) => {
-                self.lookup = Lookup::Failed(problem.to_owned());
+                let failed = Lookup::Failed(problem.to_owned());
+                if self.lookup != failed {
+                    debug!(cx, Join, "seed {} does not resolve ({problem})", self.name);
+                }
+                self.lookup = failed;
                 return;
             }
         };
+        if is_on!(cx.out, Debug, Join) && !self.has_resolved_to(&addrs) {
+            let shown = &addrs[..addrs.len().min(REPORTED)];
+            debug!(cx, Join, "seed {} resolves to {shown:?} ({} in all)", self.name, addrs.len());
+        }
         self.lookup = Lookup::Succeeded;
         self.is_answered = true;
         // Undo the resolver's ordering, which puts this host's subnet first.
-        rng.shuffle(&mut addrs);
+        cx.rng.shuffle(&mut addrs);
         addrs.truncate(MAX_ADDRESSES);
         self.addresses.retain(|address| addrs.contains(&address.addr));
         for addr in addrs {
@@ -158,6 +177,12 @@ impl Seed {
                 self.addresses.push_front(Address::new(addr));
             }
         }
+    }
+
+    fn has_resolved_to(&self, addrs: &[SocketAddr]) -> bool {
+        self.lookup == Lookup::Succeeded
+            && self.addresses.len() == addrs.len()
+            && self.addresses.iter().all(|address| addrs.contains(&address.addr))
     }
 
     /// Contacts the next `count` addresses, skipping any for which `is_in_touch` returns true.
@@ -248,20 +273,19 @@ impl Address {
 
     fn report(&self, me: PeerAddr, is_provisional: bool) -> String {
         let is_on_loopback = me.socket_addr().ip().is_loopback() && !is_provisional;
-        let outcome = match &self.answer {
-            _ if self.is_own(me) => "is this node itself",
-            Answer::Echo => "sent this node's own datagram back",
-            Answer::Member(_) => "has answered",
-            Answer::OtherCluster(name) => &format!("belongs to the cluster {name:?}"),
+        let outcome: &dyn fmt::Display = match &self.answer {
+            _ if self.is_own(me) => &"is this node itself",
+            Answer::Member(peer) if *peer == self.addr.into() => &"has answered",
+            Answer::Echo | Answer::Member(_) | Answer::OtherCluster(_) => &self.answer,
             _ if is_on_loopback && !self.addr.ip().is_loopback() => {
-                "cannot reach this node's loopback address (set `bind` to 0.0.0.0)"
+                &"cannot reach this node's loopback address (set `bind` to 0.0.0.0)"
             }
-            Answer::NotSent(why) => &format!("cannot be reached ({why})"),
-            _ if !is_on_loopback && self.addr.ip().is_loopback() => {
-                "is a loopback address, but this node's address is not"
+            Answer::NotAsked | Answer::Pending
+                if !is_on_loopback && self.addr.ip().is_loopback() =>
+            {
+                &"is a loopback address, but this node's address is not"
             }
-            Answer::NotAsked => "has not been contacted yet",
-            Answer::Pending => "does not answer",
+            answer => answer,
         };
         format!("{} {outcome}", self.addr)
     }

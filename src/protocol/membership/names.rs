@@ -1,11 +1,10 @@
 //! Handles other members that share this node's name. `view` decides which one holds it.
 
-use log::Level;
-
 use crate::event::Event;
 use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
+use crate::protocol::logging::log_at;
 use crate::protocol::membership::refutation::take_generation_above;
 
 /// Gives precedence to any members that had this node's name before it joined. Seniority is decided
@@ -47,12 +46,14 @@ impl NameConflicts {
             cx.members.get(peer).is_some_and(|member| member.named_in == member.generation());
         let has_name = is_named && cx.members.name(peer) == name;
         if has_name && self.events.allows_once_a_minute(cx.now) {
-            let text = format!(
+            cx.stats.name_conflicts += 1;
+            log_at!(
+                cx.out,
+                Warn,
+                Membership,
                 "{peer} has the same name as this node ({name}); applications only see whichever \
                  had it first, so give one of them a different `name`"
             );
-            cx.stats.name_conflicts += 1;
-            cx.out.log(Level::Warn, text);
             cx.out.events.push(Event::NameConflict { peer, name });
         }
     }

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use fastrand::Rng;
-use log::Level;
 
 use crate::event::Event;
 use crate::member::MemberState;
 use crate::protocol::clock::{Limiter, YEAR_2020_MS};
 use crate::protocol::context::{Context, Notice, Urgency};
+use crate::protocol::logging::log_at;
 use crate::protocol::state::{OwnMap, Progress, Status, is_transient};
 use crate::protocol::wire::{OwnerDelta, WireEntry};
 use crate::stats::Refusal;
@@ -104,8 +104,12 @@ impl Refutation {
         cx.members.set_own_status(refuted);
         cx.notify(Notice::RecordChanged(cx.me()));
         cx.notify(Notice::Returned(cx.me()));
-        let text = format!("refuted a record from {from} that listed this node as {claimed}");
-        cx.out.log(Level::Info, text);
+        log_at!(
+            cx.out,
+            Info,
+            Membership,
+            "refuted a record from {from} that listed this node as {claimed}"
+        );
     }
 
     /// Switches to a generation above `claimed`. Peers then fetch the whole map again.
@@ -115,21 +119,25 @@ impl Refutation {
         if is_conflict && self.conflict_events.allows_once_a_minute(now) {
             let me = cx.me();
             cx.out.events.push(Event::AddressConflict { addr: from, generation: claimed });
-            let text = format!(
+            log_at!(
+                cx.out,
+                Warn,
+                Membership,
                 "another node seems to be using the address {me} (reported by {from}); give one of \
                  them a different `advertise` address"
             );
-            cx.out.log(Level::Warn, text);
         }
         if !self.generations.allows(now, Duration::from_secs(2), 3) {
             return;
         }
         let generation = take_generation_above(cx, claimed);
-        let text = format!(
+        log_at!(
+            cx.out,
+            Info,
+            Membership,
             "{from} knows of a later generation of this node, either from before a restart or from \
              another node with the same address; switched to generation {generation}"
         );
-        cx.out.log(Level::Info, text);
     }
 }
 

@@ -16,6 +16,7 @@ use crate::instant::Instant;
 use crate::member::{MemberState, Name, PeerAddr};
 use crate::protocol::context::incidents::Incident;
 use crate::protocol::context::{Context, Notice};
+use crate::protocol::logging::log_at;
 use crate::protocol::state::{Change, Listed, Members, Peer, ServedMap};
 
 /// A newcomer can take a name from a live member only after this many intervals. If it merely seems
@@ -86,6 +87,12 @@ fn announce(cx: &mut Context, peer: PeerAddr, phi: Option<f64>) {
     if listed == Listed::Failed {
         count_failure(cx, peer, &name);
         cx.notify(Notice::ReportedFailed { peer, generation });
+    }
+    match listed {
+        Listed::Alive => log_at!(cx.out, Info, Membership, "{} is alive", name.at(peer)),
+        Listed::Failed => log_at!(cx.out, Info, Membership, "{} has failed", name.at(peer)),
+        Listed::Left => log_at!(cx.out, Info, Membership, "{} has left", name.at(peer)),
+        _ => {}
     }
     let event = match listed {
         Listed::Joining | Listed::Restarting => Event::NewPeer { peer, generation },
@@ -193,6 +200,13 @@ fn end_name(cx: &mut Context, peer: PeerAddr, generation: u64) {
     let name = cx.members.name(peer);
     if cx.members.is_listed_alive(peer) {
         count_failure(cx, peer, &name);
+        log_at!(
+            cx.out,
+            Info,
+            Membership,
+            "{} has failed: a member with another name has started at its address",
+            name.at(peer)
+        );
         cx.out.events.push(Event::PeerFailed { peer, name, generation, phi: None });
     }
     if !cx.members.is_duplicate(peer) {

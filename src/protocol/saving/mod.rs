@@ -14,14 +14,13 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ::log::Level;
-
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::protocol::clock::Limiter;
 use crate::protocol::clock::YEAR_2020_MS;
 use crate::protocol::context::Context;
 use crate::protocol::context::output::Output;
+use crate::protocol::logging::log_at;
 use crate::protocol::replication::shared::{self, Downtime};
 use crate::protocol::state::{Entry, SortedMap, Table, TableSnapshot};
 use crate::protocol::wire::{SharedItems, encode_table};
@@ -117,12 +116,14 @@ impl Saver {
         let snapshot = &log.snapshot;
         if log.is_torn {
             let path = self.path.join(TABLE);
-            let text = format!(
+            log_at!(
+                cx.out,
+                Warn,
+                Storage,
                 "{} ends with an unfinished save, as is normal after a crash or a disk error; \
                  starting from the last complete save",
                 path.display()
             );
-            cx.out.log(Level::Warn, text);
         }
         let latest = log.appended.last().unwrap_or(snapshot);
         // Whatever the clock says, it can't be earlier than the last save.
@@ -212,12 +213,14 @@ impl Saver {
         snapshot.is_lost = true;
         self.saved = 0;
         if self.loss_warnings.allows_once_a_minute(now) {
-            let text = format!(
+            log_at!(
+                out,
+                Warn,
+                Storage,
                 "{} was removed or replaced, so this node is saving its shared keys again; keep \
                  cleanup jobs out of the directory, and restore backups with `shared import`",
                 self.path.join(TABLE).display()
             );
-            out.log(Level::Warn, text);
         }
     }
 
@@ -306,8 +309,12 @@ impl Saver {
     pub(super) fn warn_if_stuck(&mut self, now: Instant, out: &mut Output) {
         if self.is_stuck(now) && self.warnings.allows_once_a_minute(now) {
             let path = self.path.display();
-            let text = format!("saving to the data directory {path} is stuck; check the disk");
-            out.log(Level::Error, text);
+            log_at!(
+                out,
+                Error,
+                Storage,
+                "saving to the data directory {path} is stuck; check the disk"
+            );
         }
     }
 
@@ -356,7 +363,7 @@ impl Saver {
             self.snapshot = Some(snapshot);
         }
         if self.failure.take().is_some_and(|failure| failure.was_logged) {
-            out.log(Level::Info, format!("saving to {} works again", self.path.display()));
+            log_at!(out, Info, Storage, "saving to {} works again", self.path.display());
         }
     }
 
@@ -364,7 +371,7 @@ impl Saver {
         let mut was_logged = self.failure.as_ref().is_some_and(|failure| failure.was_logged);
         if self.warnings.allows(save.now, Duration::from_secs(60), if was_logged { 1 } else { 5 }) {
             let path = self.path.display();
-            out.log(Level::Error, format!("cannot save to the data directory {path}: {problem}"));
+            log_at!(out, Error, Storage, "cannot save to the data directory {path}: {problem}");
             was_logged = true;
         }
         self.failure = Some(Failure { change: save.change, problem, was_logged });

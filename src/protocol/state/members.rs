@@ -341,6 +341,11 @@ impl Members {
         }
     }
 
+    /// A member's name and address, for the log.
+    pub(crate) fn label(&self, peer: PeerAddr) -> String {
+        self.name(peer).at(peer)
+    }
+
     /// Changes a member's name.
     pub fn set_name(&mut self, peer: PeerAddr, name: Name) {
         let at = self.names.partition_point(|(other, _)| *other < peer);

@@ -65,7 +65,7 @@ fn agent_that_boots_offline_answers_reads_and_rejects_writes_and_backups() {
     assert_eq!(agent.run(&["shared", "list", "--json"]).status, Some(1));
     assert!(agent.run(&["shared", "list", "--json", "--allow-stale"]).done().contains("saved"));
     agent.logs("using its saved shared keys");
-    agent.logs("grapevine::protocol]");
+    agent.logs("grapevine::join]");
 }
 
 #[test]

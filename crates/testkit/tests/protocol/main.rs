@@ -8,6 +8,7 @@ extern crate grapevine_watchdog;
 mod cases;
 mod detection;
 mod examples;
+mod logging;
 mod membership;
 mod model;
 mod random_runs;

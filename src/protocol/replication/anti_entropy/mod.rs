@@ -13,6 +13,7 @@ use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
+use crate::protocol::logging::{debug, is_on};
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::state::{Members, Record, Span, insert_sorted};
 use crate::protocol::wire::{Compare, Message, PART_BYTES, Part, put_sum};
@@ -196,6 +197,31 @@ impl AntiEntropy {
 /// a fingerprint covers the members, but not their maps.
 pub(crate) fn agrees_on_members(members: &Members, fingerprint: u64) -> bool {
     fingerprint as u32 == members.fingerprint() as u32
+}
+
+/// Logs what a peer's records show that rumors have missed. Call this before applying them.
+pub(crate) fn log_differences(cx: &mut Context, peer: PeerAddr, theirs: &[Record]) {
+    if !is_on!(cx.out, Debug, Replication) {
+        return;
+    }
+    let is_news = |record: &&Record| match cx.members.record(record.peer) {
+        Some(mine) => record.is_later_than(&mine) || mine.progress.is_behind(&record.progress),
+        None => record.status.state() == MemberState::Alive,
+    };
+    let mut news = theirs.iter().filter(is_news);
+    let Some(first) = news.next() else { return };
+    debug!(
+        cx,
+        Replication,
+        "comparing with {} finds news of {}: it is {} at version {}, and this node has version {} \
+         (members with news: {})",
+        cx.members.label(peer),
+        cx.members.label(first.peer),
+        first.status.state(),
+        first.progress.max_version,
+        cx.members.record(first.peer).map_or(0, |mine| mine.progress.max_version),
+        1 + news.count()
+    );
 }
 
 /// Sends a comparison covering all members, and returns its ID. An unvalidated address gets only

@@ -12,13 +12,12 @@
 
 use std::time::Duration;
 
-use log::Level;
-
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::congestion::{DETOUR_RTT, LOCAL_RTT};
 use crate::protocol::context::Context;
+use crate::protocol::logging::log_at;
 use crate::protocol::membership::ring::Ring;
 use crate::protocol::replication::broadcast::link::Role;
 use crate::protocol::state::Members;
@@ -188,12 +187,14 @@ impl Search {
         if self.found.len() < MAX_LOCAL {
             self.ping_candidates(cx);
         } else if needs_zone && self.warnings.allows(cx.now, self.pause, 1) {
-            let text = format!(
+            log_at!(
+                cx.out,
+                Warn,
+                Replication,
                 "this node's neighbors are far away, so it sends its changes directly to \
                  {MAX_LOCAL} members on its own network, but any others may have to wait for \
                  routine changes to pass through a slow member; give each site's members a `zone`"
             );
-            cx.out.log(Level::Warn, text);
         }
     }
 

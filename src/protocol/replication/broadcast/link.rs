@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::PeerAddr;
-use crate::protocol::congestion::Flight;
+use crate::protocol::congestion::{Flight, PathState};
 use crate::protocol::context::{Context, Urgency};
+use crate::protocol::logging::debug;
 use crate::protocol::replication::broadcast::ids::RumorIds;
 use crate::protocol::replication::broadcast::queue::{Due, Item, Queue};
 use crate::protocol::wire::{Message, Rumor, SAFE_DATAGRAM, put_ack};
@@ -109,6 +110,8 @@ pub(super) struct Link {
     /// The size of the rumors in flight.
     in_flight: usize,
     last_sent: Instant,
+    /// Whether the last rumor only announced its changes.
+    is_lazy: bool,
     /// When a lazy link may announce changes again.
     next_announcement: Instant,
     /// The path's number of timeouts when the last rumor was acked or lost.
@@ -144,6 +147,7 @@ impl Link {
             sent: VecDeque::new(),
             in_flight: 0,
             last_sent: cx.now,
+            is_lazy: false,
             next_announcement: Instant::ZERO,
             timeouts: 0,
             unacked: Vec::new(),
@@ -246,8 +250,7 @@ impl Link {
     ) -> usize {
         let now = cx.now;
         let path_state = cx.path_state(self.peer);
-        let is_lazy =
-            path_state.is_congested(now) || now < self.congested_until || self.lag(now).is_behind;
+        let is_lazy = self.choose_laziness(cx, &path_state);
         if is_lazy {
             self.next_announcement = now + path_state.rtt() * 2;
             self.queue.skip_around(&mut cx.rng);
@@ -284,6 +287,29 @@ impl Link {
         });
         debug_assert!(self.sent.len() <= MAX_SENT);
         size
+    }
+
+    /// Returns whether the next rumor only announces its changes.
+    fn choose_laziness(&mut self, cx: &mut Context, path: &PathState) -> bool {
+        let (is_lazy, decision) = if path.is_congested(cx.now) {
+            (true, "lazy, because the path is congested")
+        } else if cx.now < self.congested_until {
+            (true, "lazy, because that member's link is full")
+        } else if self.lag(cx.now).is_behind {
+            (true, "lazy, because that member is behind")
+        } else {
+            (false, "eager again")
+        };
+        if is_lazy != self.is_lazy {
+            self.is_lazy = is_lazy;
+            debug!(
+                cx,
+                Replication,
+                "the link to {} is {decision}: {path}",
+                cx.members.label(self.peer)
+            );
+        }
+        is_lazy
     }
 
     /// How long the neighbor may delay its ack of the next rumor. With a long batch period, the ack
@@ -436,6 +462,20 @@ impl Link {
             if self.timeouts > MAX_TIMEOUTS {
                 self.queue = Queue::default();
             }
+            debug!(
+                cx,
+                Replication,
+                "{} hasn't acked a rumor of {} bytes within {:.1?}, so its changes {}: {}",
+                cx.members.label(self.peer),
+                sent.size,
+                now - sent.at,
+                if self.timeouts > MAX_TIMEOUTS {
+                    "are left to comparisons"
+                } else {
+                    "go out again"
+                },
+                cx.path_state(self.peer)
+            );
         }
     }
 }

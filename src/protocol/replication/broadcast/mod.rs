@@ -21,13 +21,13 @@ mod shortcuts;
 use std::time::Duration;
 
 use fastrand::Rng;
-use log::Level;
 
 use crate::config::Config;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Urgency};
+use crate::protocol::logging::log_at;
 use crate::protocol::membership::ring::Ring;
 use crate::protocol::path::Sender;
 use crate::protocol::state::Members;
@@ -468,11 +468,15 @@ impl Broadcast {
         let is_brief =
             self.overloads.allows(cx.now, cx.config.interval * 60 / BRIEF_OVERLOAD, BRIEF_OVERLOAD);
         if !is_brief && self.warnings.allows_once_a_minute(cx.now) {
-            let text = "overloaded: keys are changing faster than this node can fetch the changes \
-                        or pass them on, so updates arrive late and intermediate values are \
-                        skipped; have the members write less or, if the network can carry more, \
-                        raise `send_budget` and `limits.transfer_datagrams`";
-            cx.out.log(Level::Warn, text.to_owned());
+            log_at!(
+                cx.out,
+                Warn,
+                Replication,
+                "overloaded: keys are changing faster than this node can fetch the changes or pass \
+                 them on, so updates arrive late and intermediate values are skipped; have the \
+                 members write less or, if the network can carry more, raise `send_budget` and \
+                 `limits.transfer_datagrams`"
+            );
         }
     }
 

@@ -13,9 +13,10 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::congestion::MIN_WINDOW;
 use crate::protocol::context::Context;
+use crate::protocol::logging::debug;
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::replication::shared::writes::merge;
-use crate::protocol::replication::transfer::{Assembly, Requests};
+use crate::protocol::replication::transfer::{Assembly, Ended, Requests};
 use crate::protocol::state::{
     BUCKETS, KeyRange, SharedRecord, SortedMap, Table, ValueId, bucket_of,
 };
@@ -71,6 +72,8 @@ pub(super) struct Findings {
     pub(super) is_over_limit: bool,
     /// Whether a record was refused for any reason.
     pub(super) has_refused: bool,
+    /// The number of records that have changed this node's table.
+    pub(super) news: usize,
     /// About how many of the received bytes were of no use.
     pub(super) wasted_bytes: usize,
 }
@@ -213,7 +216,15 @@ impl Pull {
             return;
         }
         let Some(server) = self.next_server else { return };
-        self.end(cx);
+        let ended = self.end(cx);
+        debug!(
+            cx,
+            Replication,
+            "the pull of shared keys moves from {} to {} after {} pages ({ended})",
+            cx.members.label(self.server.peer()),
+            cx.members.label(server.peer()),
+            self.pages
+        );
         *self = Pull {
             findings: Findings { has_moved: self.pages > 0, ..self.findings },
             wanted: std::mem::take(&mut self.wanted),
@@ -361,8 +372,8 @@ impl Pull {
     }
 
     /// Frees the room that the last request took. Call it before dropping the pull.
-    pub(super) fn end(&mut self, cx: &mut Context) {
-        self.requests.end(cx);
+    pub(super) fn end(&mut self, cx: &mut Context) -> Ended {
+        self.requests.end(cx)
     }
 
     /// Handles an answer that shows nothing but that the peer is there.
@@ -492,7 +503,11 @@ impl Pull {
             return is_wanted;
         }
         match merge(cx, item, cx.now - arrived, self.is_recent.then_some(self.server.peer())) {
-            Ok(is_news) => is_news,
+            Ok(true) => {
+                self.findings.news += 1;
+                true
+            }
+            Ok(false) => false,
             Err(reason) => {
                 self.findings.has_refused = true;
                 self.findings.is_over_limit |= reason == Refusal::MemoryFull;

@@ -6,11 +6,10 @@
 
 use std::time::Duration;
 
-use log::Level;
-
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
+use crate::protocol::logging::{debug, log_at};
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::replication::shared::announcements::Announcements;
 use crate::protocol::replication::shared::pull::{MAX_PULLS, Pull, RecordId, Status};
@@ -343,9 +342,13 @@ impl Repair {
         if was_waiting && !cx.awaits_table {
             cx.out.has_progress = true;
             if may_lack_table {
-                let text = "lost touch with the cluster before all shared keys had arrived, so some \
-                            are missing here until another member is back; check the network";
-                cx.out.log(Level::Warn, text.to_owned());
+                log_at!(
+                    cx.out,
+                    Warn,
+                    Replication,
+                    "lost touch with the cluster before all shared keys had arrived, so some are \
+                     missing here until another member is back; check the network"
+                );
                 cx.notify(Notice::LostTouch);
             }
         }
@@ -420,7 +423,17 @@ impl Repair {
             let status = if is_in_the_way { Status::Failed } else { pull.advance(cx, is_urgent) };
             if status != Status::Running {
                 let mut ended = self.running.swap_remove(index);
-                ended.pull.end(cx);
+                let outcome = ended.pull.end(cx).outcome;
+                if status == Status::Failed {
+                    debug!(
+                        cx,
+                        Replication,
+                        "giving up on shared keys from {} for now (outcome: {outcome}, requests \
+                         without progress: {})",
+                        cx.members.label(ended.pull.server.peer()),
+                        ended.pull.failures()
+                    );
+                }
                 self.end(cx, &ended, status);
             }
         }
@@ -451,6 +464,17 @@ impl Repair {
             self.announced.forget(&server);
         }
         let Some(candidate) = ended.candidate else { return };
+        // A writer that waits causes a handover for each write.
+        if findings.news > 0 && candidate.handover.is_none() {
+            debug!(
+                cx,
+                Replication,
+                "comparing with {} has brought {} shared keys in {:.1?}",
+                cx.members.label(server.peer()),
+                findings.news,
+                cx.now - candidate.added
+            );
+        }
         if candidate.is_whole() || findings.is_over_limit {
             let pause = (findings.wasted_bytes / WASTE_PER_INTERVAL).clamp(1, MAX_PAUSE_INTERVALS);
             self.next_routine = cx.now + cx.config.interval * pause as u32;

@@ -3,13 +3,12 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use log::Level;
-
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice, ROUTINE_WITHIN, Urgency};
+use crate::protocol::logging::log_at;
 use crate::protocol::membership::maps;
 use crate::protocol::state::{KEPT_DELETIONS, Keep, MAX_RANKED, SharedRecord, Stamp};
 use crate::protocol::wire::{SharedContent, SharedItem};
@@ -324,12 +323,14 @@ fn warn_if_needed(cx: &mut Context, tombstone: &SharedRecord) {
     };
     let age = cx.adjusted_wall_micros().saturating_sub(tombstone.stamp().written()) / 1_000_000;
     if age < RECENT_DELETION && allows_once_an_hour(&mut cx.table.tombstone_warnings, cx.now) {
-        let text = format!(
+        log_at!(
+            cx.out,
+            Warn,
+            Replication,
             "more than {limit} different shared keys {keys} were deleted within ten days, so the \
              oldest deletions are being forgotten, and a member that has been away since then \
              could bring those keys back; {advice}"
         );
-        cx.out.log(Level::Warn, text);
     }
 }
 
@@ -342,10 +343,12 @@ fn warn_if_ahead(cx: &mut Context, key: &str, record: &SharedRecord) {
     let seconds = stamp.written().saturating_sub(cx.adjusted_wall_micros()) / 1_000_000;
     if seconds > MAX_SKEW && cx.table.timestamp_warnings.allows_once_a_minute(cx.now) {
         let writer = stamp.writer;
-        let text = format!(
+        log_at!(
+            cx.out,
+            Warn,
+            Replication,
             "the shared key {key:?} was written {seconds} s in the future, so that write wins over \
              concurrent ones even if they are later; check the clocks of this host and of {writer}"
         );
-        cx.out.log(Level::Warn, text);
     }
 }

@@ -21,6 +21,7 @@ use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
+use crate::protocol::logging::debug;
 use crate::protocol::membership::maps;
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::state::{Awaited, Members, Peer, Progress, SortedMap, ValueKind};
@@ -34,7 +35,8 @@ pub(crate) use assembly::Assembly;
 use entries::{EntriesTransfer, Scope};
 use join_sources::JoinSources;
 use missing::{MissingEntries, MissingValues};
-use outcome::{Ended, Outcome, Queued};
+pub(crate) use outcome::Ended;
+use outcome::{Outcome, Queued};
 pub(crate) use requests::Requests;
 use running::{Share, Step, Target, Transfer};
 pub(crate) use value::ValueKey;
@@ -379,6 +381,13 @@ impl Transfers {
     fn go_on(&mut self, cx: &mut Context, mut transfer: Transfer, server: Option<Path>) {
         let ended = self.end_request(cx, &mut transfer);
         if ended.is_last_attempt() {
+            debug!(
+                cx,
+                Replication,
+                "giving up on {} for now, after {:.1?} ({ended})",
+                transfer.describe(&cx.members),
+                cx.now - transfer.since
+            );
             if let Some(name) = transfer.name() {
                 self.values.remove(&name.owner);
             }
@@ -400,6 +409,16 @@ impl Transfers {
         let source = missing.map(|missing| &mut missing.source);
         let next = || servers::next(cx, &mut transfer, ended, source, self.join_sources.as_mut());
         if let Some(server) = server.or_else(next) {
+            let is_next_join_source = transfer.announcer.is_some() && ended.has_progressed;
+            if server.to != transfer.server.to && !is_next_join_source {
+                debug!(
+                    cx,
+                    Replication,
+                    "the transfer of {} moves to {} ({ended})",
+                    transfer.describe(&cx.members),
+                    cx.members.label(server.peer())
+                );
+            }
             transfer.server = server;
             for follower in &mut followers {
                 follower.server = server;

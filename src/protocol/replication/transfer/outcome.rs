@@ -1,10 +1,13 @@
 //! How a request for entries, a value or a page of shared keys has ended.
 
+use std::fmt;
+
 /// A transfer gives up after this many consecutive requests without progress.
 pub(super) const MAX_FAILURES: u32 = 10;
 
 /// What has come back for a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub(crate) enum Outcome {
     /// Everything that the server has.
     Complete,
@@ -48,5 +51,12 @@ pub(crate) struct Ended {
 impl Ended {
     pub(crate) fn is_last_attempt(&self) -> bool {
         self.failures >= MAX_FAILURES
+    }
+}
+
+impl fmt::Display for Ended {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Ended { outcome, failures, .. } = self;
+        write!(f, "outcome: {outcome}, requests without progress: {failures}")
     }
 }

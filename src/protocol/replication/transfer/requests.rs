@@ -11,6 +11,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::congestion::{Delays, Delivery, PathState};
 use crate::protocol::context::Context;
+use crate::protocol::logging::{debug, is_on};
 use crate::protocol::replication::transfer::outcome::{Ended, MAX_FAILURES, Outcome, Queued};
 use crate::protocol::wire::{
     AnswerLimit, End, Fragment, MAX_GAP_MICROS, MAX_SITE, SAFE_DATAGRAM, generation_hash, seed_hash,
@@ -344,6 +345,7 @@ impl Requests {
         self.release(cx);
         if let Some(pending) = self.pending.take() {
             self.learn(cx, &pending);
+            self.log_timeout(cx, &pending);
         }
         let queued = match self.answer {
             Answer { is_queued: false, .. } => Queued::No,
@@ -371,7 +373,17 @@ impl Requests {
         self.promises = if is_promised { self.promises.saturating_add(1) } else { 0 };
         self.failures = if self.answer.is_useful || is_promised { 0 } else { self.failures + 1 };
         self.received = self.received.saturating_add(self.answer.count);
-        self.mtu = self.next_mtu();
+        let mtu = self.next_mtu();
+        if mtu == Mtu::Small && self.mtu == Mtu::Large {
+            debug!(
+                cx,
+                Paths,
+                "datagrams of more than {SAFE_DATAGRAM} bytes don't arrive from {}, so a transfer \
+                 goes back to that size",
+                cx.members.label(pending.server)
+            );
+        }
+        self.mtu = mtu;
         let now = cx.now;
         let path_state = cx.path_state_mut(pending.server);
         if let Some(delays) = self.answer.delays {
@@ -382,6 +394,26 @@ impl Requests {
             }
         } else if self.outcome() == Outcome::Silent && self.deadline <= now {
             path_state.timed_out(now, pending.sent);
+        }
+    }
+
+    fn log_timeout(&self, cx: &mut Context, pending: &Pending) {
+        // Without any accepted request, the transfer has stopped waiting of its own accord.
+        let is_overdue = self.deadline <= cx.now && !self.accepted.is_empty();
+        if is_on!(cx.out, Debug, Replication) && is_overdue && !self.answer.is_whole() {
+            let expected =
+                if self.answer.end.is_some() { self.answer.sent } else { pending.datagrams };
+            debug!(
+                cx,
+                Replication,
+                "a request to {} timed out after {:.1?} with {} of up to {expected} datagrams \
+                 (outcome: {}): {}",
+                cx.members.label(pending.server),
+                cx.now - pending.sent,
+                self.answer.count,
+                self.outcome(),
+                cx.path_state(pending.server)
+            );
         }
     }
 

@@ -193,6 +193,16 @@ impl Transfer {
         }
     }
 
+    /// Says what is being fetched from whom, for the log.
+    pub(super) fn describe(&self, members: &Members) -> String {
+        let what = if self.is_value() { "a large value" } else { "entries" };
+        let server = members.label(self.server.peer());
+        match self.owner() {
+            Some(owner) => format!("{what} of {} from {server}", members.name(owner)),
+            None => format!("{what} from {server}"),
+        }
+    }
+
     /// Whether the transfer is for a member that has just joined or restarted.
     pub(super) fn is_for_arrival(&self, members: &Members) -> bool {
         match &self.target {

@@ -4,6 +4,7 @@
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::congestion::is_much_longer;
 use crate::protocol::context::Context;
+use crate::protocol::logging::debug;
 use crate::protocol::path::Path;
 use crate::protocol::replication::transfer::join_sources::{JoinSources, path_without_delay};
 use crate::protocol::replication::transfer::outcome::{Ended, Outcome, Queued};
@@ -147,6 +148,13 @@ pub(super) fn avoid_silent(cx: &mut Context, transfer: &mut Transfer) {
         _ => None,
     };
     if let Some(other) = other {
+        debug!(
+            cx,
+            Replication,
+            "the transfer of {} moves to {}, because the path is silent",
+            transfer.describe(&cx.members),
+            cx.members.label(other.peer())
+        );
         transfer.server = other;
     }
 }

@@ -196,7 +196,7 @@ fn member_that_keeps_failing_is_named_in_a_warning() {
     let mut net = Net::new(22);
     net.record();
     let nodes = net.cluster(4, config());
-    let warning = format!("{} {} is unstable", nodes[0], nodes[3]);
+    let warning = format!("{} WARN grapevine::membership: {} is unstable", nodes[0], nodes[3]);
     for round in 0..5 {
         net.run_for(secs(30));
         assert!(!net.recorded().contains(&warning), "after {round} failures");

@@ -1,0 +1,174 @@
+//! A node explains its decisions, and says nothing while there are none.
+
+use grapevine::sim::{Faults, Link, Sim};
+use grapevine::{Node, SharedKeys, Topic};
+use grapevine_testkit::nodes::{addr, at, cluster, member};
+use grapevine_testkit::{ms, secs, unchecked_sim};
+
+#[test]
+fn failure_comes_with_its_evidence_in_two_lines_per_node() {
+    let (sim, nodes) = recorded_cluster(8);
+    nodes[7].stop();
+    sim.run_for(secs(5));
+    assert_says(
+        &sim,
+        &["INFO", "m7 (", "this node's report", "silent for", "probes", "last heard"],
+    );
+    assert_says(&sim, &["INFO", "m7 (", "secondhand"]);
+    assert_eq!(count(&sim, &["INFO"]), 2 * 7);
+    for decision in
+        ["probing m7", "asking", "second opinion on m7", "reporting m7", "suspecting m7"]
+    {
+        assert_says(&sim, &["DEBUG grapevine::detector", decision]);
+    }
+}
+
+#[test]
+fn survivor_of_two_says_that_nobody_could_confirm_the_failure() {
+    let (sim, nodes) = recorded_cluster(2);
+    nodes[1].stop();
+    sim.run_for(secs(5));
+    assert_says(&sim, &["INFO", "m1 (", "silent for", "nobody else was asked"]);
+}
+
+#[test]
+fn refutation_is_logged() {
+    let (sim, nodes) = recorded_cluster(3);
+    sim.pause(nodes[2].addr());
+    assert!(sim.run_until(secs(5), || count(&sim, &["suspecting m2"]) > 0));
+    sim.resume(nodes[2].addr());
+    sim.run_for(secs(1));
+    assert_says(&sim, &["DEBUG", "m2 (", "has refuted the suspicion"]);
+}
+
+#[test]
+fn join_says_what_it_is_waiting_for() {
+    let (sim, _nodes) = recorded_cluster(3);
+    sim.cut(&[addr(3).into()], &[addr(2).into()]);
+    let newcomer = sim.start(at(3).seed("seed.test:9000")).unwrap();
+    sim.run_for(ms(10));
+    sim.set_hostname("seed.test", [addr(0).ip()]);
+    newcomer.wait_joined(secs(10)).unwrap();
+    for text in [
+        "does not resolve",
+        "resolves to",
+        "has answered",
+        "sign of life from m2",
+        "Fetching to Ready (role: Follower",
+    ] {
+        assert_says(&sim, &["DEBUG grapevine::join", text]);
+    }
+}
+
+#[test]
+fn slow_link_shows_in_the_path_and_the_link() {
+    let (sim, nodes) = recorded_cluster(2);
+    sim.set_links(addr(0).into(), Link::UNLIMITED.with_bytes_per_second(32_000), Link::UNLIMITED);
+    for key in 0..1_000 {
+        nodes[0].set(&key.to_string(), &"x".repeat(200)).unwrap();
+        sim.run_for(ms(5));
+    }
+    sim.run_for(secs(30));
+    nodes[0].set("last", &1).unwrap();
+    for text in ["is congested", "is clear again", "is lazy", "is eager again"] {
+        assert_says(&sim, &["DEBUG", text, "RTT"]);
+    }
+}
+
+#[test]
+fn transfer_says_when_it_times_out_moves_and_gives_up() {
+    let (sim, nodes) = recorded_cluster(3);
+    nodes[0].set("large", &"x".repeat(30_000)).unwrap();
+    nodes[0].stop();
+    sim.run_for(secs(60));
+    assert_says(&sim, &["request to m0", "timed out", "outcome: silent"]);
+    assert_says(&sim, &["path to m0", "is silent"]);
+    assert_says(&sim, &["a large value of m0", "moves to"]);
+    assert_says(&sim, &["giving up on a large value of m0"]);
+}
+
+#[test]
+fn comparison_says_what_the_rumors_have_missed() {
+    let (sim, nodes) = recorded_cluster(2);
+    sim.isolate(nodes[1].addr());
+    sim.run_for(secs(10));
+    write_everything(&sim, &nodes[0], 1);
+    sim.heal();
+    sim.run_for(secs(10));
+    assert_says(&sim, &["comparing with m0", "news of m0"]);
+    assert_says(&sim, &["comparing with m0", "1 shared keys"]);
+}
+
+#[test]
+fn healthy_cluster_logs_datagrams_but_no_values_and_hardly_any_decisions() {
+    let (sim, nodes) = recorded_cluster(4);
+    let datagrams = || {
+        nodes
+            .iter()
+            .map(Node::stats)
+            .map(|it| it.datagrams_sent + it.datagrams_received)
+            .sum::<u64>()
+    };
+    let before = datagrams();
+    sim.run_for(secs(60));
+    assert_eq!(count(&sim, &["DEBUG"]), 0);
+    write_everything(&sim, &nodes[0], 100);
+    assert!(count(&sim, &["DEBUG"]) < 10);
+    assert_eq!(count(&sim, &["TRACE"]) as u64, datagrams() - before);
+    assert_eq!(count(&sim, &["grapevine::", "secret"]), 0);
+}
+
+#[test]
+fn flood_of_decisions_is_cut_short_and_counted() {
+    let (sim, nodes) = recorded_cluster(2);
+    sim.set_faults(Faults::NONE.with_loss(0.3));
+    write_everything(&sim, &nodes[0], 300);
+    let subject = "10.0.0.2:9000 DEBUG grapevine::replication";
+    assert!(count(&sim, &[subject]) <= 200 + 30);
+    assert_says(&sim, &[subject, "earlier lines skipped"]);
+}
+
+#[test]
+fn logging_changes_nothing() {
+    let [quiet, recorded] = [false, true].map(|is_recorded| {
+        let sim = unchecked_sim(1);
+        if is_recorded {
+            sim.engine().record();
+        }
+        let nodes = cluster(&sim, 5);
+        sim.set_faults(Faults::NONE.with_loss(0.2));
+        nodes[4].stop();
+        let _newcomer = sim.start(member("new", 5)).unwrap();
+        write_everything(&sim, &nodes[0], 50);
+        sim.engine().trace_hash()
+    });
+    assert_eq!(quiet, recorded);
+}
+
+fn recorded_cluster(size: u8) -> (Sim, Vec<Node>) {
+    let sim = unchecked_sim(1);
+    let nodes = cluster(&sim, size);
+    sim.engine().record();
+    (sim, nodes)
+}
+
+/// Writes a large key, a shared key and a message, ten times a second.
+fn write_everything(sim: &Sim, node: &Node, rounds: usize) {
+    for round in 0..rounds {
+        node.set(&format!("key/{round}"), &"secret".repeat(1_000)).unwrap();
+        SharedKeys::new(node).unwrap().set("token", "secret").unwrap();
+        Topic::new(node, "news").unwrap().publish("secret").unwrap();
+        sim.run_for(ms(100));
+    }
+}
+
+/// The number of recorded lines that contain all of these parts.
+fn count(sim: &Sim, parts: &[&str]) -> usize {
+    let has_all = |line: &&str| parts.iter().all(|part| line.contains(part));
+    sim.engine().recorded().lines().filter(has_all).count()
+}
+
+#[track_caller]
+fn assert_says(sim: &Sim, parts: &[&str]) {
+    assert!(count(sim, parts) > 0, "no line has {parts:?}");
+}
