@@ -8,12 +8,15 @@
 //!
 //! [outlier detection]: https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/outlier
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::error::{ActError, code};
 use crate::lock::Mutex;
 
+/// The subject of the decisions about where calls go.
+pub(crate) const LOG_TARGET: &str = "grapevine::calls";
 /// The number of recent calls by which a candidate is judged.
 const WINDOW: u32 = u64::BITS;
 /// The number of calls that show how it is doing right now.
@@ -116,17 +119,47 @@ struct Rate {
     calls: u32,
 }
 
+/// What a call has changed about a candidate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    /// The figures describe its recent calls.
+    Ejected {
+        calls: u32,
+        errors: u32,
+        timeouts: u32,
+    },
+    Restored {
+        after: Duration,
+    },
+}
+
+impl Decision {
+    pub(crate) fn log(self, candidate: &dyn Display, pattern: &dyn Display) {
+        match self {
+            Decision::Ejected { calls, errors, timeouts } => log::warn!(
+                target: LOG_TARGET,
+                "{candidate} fails or hangs far more often than the other providers of {pattern}, \
+                 so it is ejected until a call to it succeeds ({errors} errors and {timeouts} \
+                 timeouts in its last {calls} calls)"
+            ),
+            Decision::Restored { after } => log::debug!(
+                target: LOG_TARGET,
+                "{candidate} gets calls for {pattern} again, {after:.1?} after it was ejected"
+            ),
+        }
+    }
+}
+
 impl Health {
-    /// Records the outcome of a call that started at `begun`, and returns whether it gets this
-    /// candidate ejected. `peers` lists the candidates for the same pattern, and may include this
-    /// one.
+    /// Records the outcome of a call that started at `begun`. `peers` lists the candidates for the
+    /// same pattern, and may include this one.
     pub(crate) fn record(
         &self,
         verdict: Verdict,
         begun: Instant,
         now: Instant,
         peers: impl FnOnce() -> Vec<Arc<Health>>,
-    ) -> bool {
+    ) -> Option<Decision> {
         let is_ignored = self.ignores_errors && verdict == Verdict::Failure;
         let verdict = if is_ignored { Verdict::Success } else { verdict };
         // Read the peers first, so that no thread ever holds two of these locks.
@@ -140,8 +173,9 @@ impl Health {
             let is_no_worse = verdict == Verdict::Success || peers.iter().all(Tally::is_failing);
             if is_probe && is_no_worse {
                 *state = State { period: state.period, restored_at: Some(now), ..State::default() };
+                return Some(Decision::Restored { after: now - ejection.since });
             }
-            return false;
+            return None;
         }
         state.window = state.recent(now).with(verdict);
         state.last_call = Some(now);
@@ -149,10 +183,13 @@ impl Health {
         let peers: Vec<Tally> = peers.into_iter().filter(|peer| !peer.has_only_failed()).collect();
         let is_failing = !self.ignores_errors && state.window.fails_unlike(&peers);
         let is_outlier = is_failing || state.window.hangs_unlike(&peers);
-        if is_outlier {
-            state.eject(now);
+        if !is_outlier {
+            return None;
         }
-        is_outlier
+        state.eject(now);
+        let Tally { calls, failures, timeouts } = state.window;
+        let timeouts = timeouts.count_ones();
+        Some(Decision::Ejected { calls, errors: failures.count_ones() - timeouts, timeouts })
     }
 
     /// Returns whether the candidate can take a call, because it isn't ejected or a probe is due.

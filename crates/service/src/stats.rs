@@ -168,6 +168,7 @@ pub(super) struct Counters {
     pub(super) requests_expired: AtomicU64,
     pub(super) request_time: Times,
     refused: Mutex<BTreeMap<&'static str, Refusals>>,
+    failover_logged: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -177,6 +178,17 @@ struct Refusals {
 }
 
 impl Counters {
+    /// Returns the number of failovers so far, at most once a second.
+    pub(super) fn failovers_to_log(&self) -> Option<u64> {
+        let now = crate::sync::now();
+        let mut logged = self.failover_logged.lock();
+        if logged.is_some_and(|logged| now - logged < Duration::from_secs(1)) {
+            return None;
+        }
+        *logged = Some(now);
+        Some(self.failovers.load(Ordering::Relaxed))
+    }
+
     /// Counts a refusal, and logs it at most once a minute for each reason.
     pub(super) fn refuse(
         &self,

@@ -147,12 +147,8 @@ impl Group {
     fn record(&self, worker: &Worker, outcome: &Outcome, begun: Instant, call: &Delivery<'_>) {
         let Some(verdict) = Verdict::of(outcome) else { return };
         let peers = || self.workers().into_iter().map(|worker| worker.health).collect();
-        if worker.health.record(verdict, begun, sync::now(), peers) {
-            let pattern = call.context.pattern();
-            log::warn!(
-                "one worker for {pattern} fails or hangs far more often than the others, so it is \
-                 ejected until a call to it succeeds"
-            );
+        if let Some(decision) = worker.health.record(verdict, begun, sync::now(), peers) {
+            decision.log(&"one worker", &call.context.pattern());
         }
     }
 

@@ -16,7 +16,7 @@ use crate::config::with_time_to_answer;
 use crate::context::{Context, Metadata};
 use crate::error::{ActError, code};
 use crate::local::{LocalCall, Origin};
-use crate::outliers::{Health, Record, Verdict};
+use crate::outliers::{Decision, Health, LOG_TARGET, Record, Verdict};
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::Matcher;
@@ -77,6 +77,8 @@ pub(super) struct Tried {
     is_refused_here: bool,
     /// The addresses that failed, each with its reason.
     problems: Vec<(String, String)>,
+    /// Why the last attempt failed. The provider's own words could contain a value.
+    reason: &'static str,
     reconnections: usize,
     /// The last error after which the action may have run.
     lost: Option<ActError>,
@@ -119,10 +121,12 @@ impl Attempt {
     /// Tries one place after another, until one of them takes the call.
     fn try_all(&self, fields: &Fields<'_>) -> Outcome {
         let mut tried = Tried::default();
-        let mut is_failover = false;
+        let mut previous = None;
         while let Some(place) = self.next_place(fields, &tried) {
-            if is_failover {
+            let provider = place.provider();
+            if let Some(previous) = &previous {
                 count(&self.runtime.counters.failovers);
+                self.log_failover(previous, &provider, &tried);
             }
             let begun = sync::now();
             let health = self.health_in(place.record());
@@ -137,7 +141,7 @@ impl Attempt {
             if sync::now() >= self.deadline {
                 return Err(ActError::TimedOut { after: self.timeout });
             }
-            is_failover = true;
+            previous = Some(provider);
         }
         let error = tried.conclude(fields);
         if let ActError::NotFound { .. } = error
@@ -147,6 +151,28 @@ impl Attempt {
             return Ok(default.to_string());
         }
         Err(error)
+    }
+
+    /// Logs a failover between two providers, where `None` is this node.
+    fn log_failover(
+        &self,
+        from: &Option<Arc<Provider>>,
+        to: &Option<Arc<Provider>>,
+        tried: &Tried,
+    ) {
+        if log::log_enabled!(target: LOG_TARGET, log::Level::Debug)
+            && let Some(total) = self.runtime.counters.failovers_to_log()
+        {
+            let [from, to] = [from, to].map(|provider| match provider {
+                Some(provider) => format!("{} ({})", provider.name, provider.addr.escape_debug()),
+                None => "this node".to_owned(),
+            });
+            log::debug!(
+                target: LOG_TARGET,
+                "a call fails over from {from} to {to}, because {} (failovers so far: {total})",
+                tried.reason
+            );
+        }
     }
 
     fn health_in(&self, record: &Record) -> Arc<Health> {
@@ -167,18 +193,17 @@ impl Attempt {
             let own = own.map(|own| self.health_in(&own.action.record));
             offers.into_iter().map(|offer| self.health_in(&offer.record)).chain(own).collect()
         };
-        if health.record(verdict, begun, sync::now(), peers)
+        if let Some(decision) = health.record(verdict, begun, sync::now(), peers)
             && let Some((pattern, offers)) = offers()
         {
-            count(&self.runtime.counters.ejections);
+            if let Decision::Ejected { .. } = decision {
+                count(&self.runtime.counters.ejections);
+            }
             let offer =
                 offers.iter().find(|offer| std::ptr::eq(&*self.health_in(&offer.record), health));
             let name =
                 offer.map_or_else(|| self.runtime.node.name(), |it| it.provider.name.clone());
-            log::warn!(
-                "{name} fails or hangs far more often than the other providers of {pattern}, so it \
-                 is ejected until a call to it succeeds"
-            );
+            decision.log(&name, &pattern);
         }
     }
 
@@ -450,6 +475,11 @@ impl Attempt {
 }
 
 impl Place {
+    fn provider(&self) -> Option<Arc<Provider>> {
+        let Place::Remote(offer) = self else { return None };
+        Some(offer.provider.clone())
+    }
+
     fn record(&self) -> &Record {
         match self {
             Place::Local(target) => &target.action.record,
@@ -478,16 +508,19 @@ impl Tried {
 
     /// Allows one more local attempt, because there may be other workers.
     fn lost_here(&mut self, error: ActError) {
+        self.reason = "its worker is gone";
         self.is_refused_here = self.lost.is_some();
         self.lost = Some(error);
     }
 
     fn unreachable(&mut self, provider: &Arc<Provider>, problem: String) {
+        self.reason = "it could not connect";
         self.excluded.push(provider.clone());
         self.problems.push((provider.addr.clone(), problem));
     }
 
     fn broken(&mut self, provider: &Arc<Provider>, problem: String) {
+        self.reason = "the connection broke";
         if provider.is_among(&self.broken) {
             self.excluded.push(provider.clone());
         } else {
@@ -498,6 +531,7 @@ impl Tried {
 
     /// Allows the same provider to be tried over a new connection, up to a limit.
     fn reconnect(&mut self, provider: &Arc<Provider>) {
+        self.reason = "the provider asked for a new connection";
         self.reconnections += 1;
         if self.reconnections > RECONNECTIONS {
             self.broken(provider, "it keeps asking for a new connection".to_owned());
@@ -515,6 +549,11 @@ impl Tried {
     }
 
     fn note_refusal(&mut self, error: ActError) {
+        self.reason = match error {
+            ActError::Overloaded { .. } => "the provider is overloaded",
+            ActError::NotFound { .. } => "the provider doesn't have the action",
+            _ => "the provider refused it or gave up",
+        };
         // "Overloaded" is more specific than "not found".
         if matches!(self.refused, None | Some(ActError::NotFound { .. })) {
             self.refused = Some(error);

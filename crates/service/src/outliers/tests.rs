@@ -39,7 +39,9 @@ impl Caller {
             remove_ejected(&mut left, |it| &it.1, self.now);
             let (index, health) = &left[self.rng.usize(..left.len())];
             let verdict = if self.rng.f64() < chances[*index] { bad } else { Verdict::Success };
-            if health.record(verdict, self.now, self.now, || self.candidates.clone()) {
+            if let Some(Decision::Ejected { .. }) =
+                health.record(verdict, self.now, self.now, || self.candidates.clone())
+            {
                 self.ejections += 1;
             }
             calls[*index] += 1;
