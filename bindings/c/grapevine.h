@@ -250,12 +250,14 @@ typedef enum gv_level {
     GV_LOG_ERROR = 1,
     GV_LOG_WARNING = 2,
     GV_LOG_INFO = 3,
-    GV_LOG_DEBUG = 4
+    GV_LOG_DEBUG = 4,
+    GV_LOG_TRACE = 5
 } gv_level;
 
 typedef struct gv_line {
     gv_level level;
-    const char *text; /* without control characters */
+    const char *text;   /* without control characters */
+    const char *target; /* the subject, such as "grapevine::detector" */
 } gv_line;
 
 /*

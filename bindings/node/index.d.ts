@@ -424,7 +424,8 @@ declare namespace Gossip {
     program?: string
     /** A control socket, for `attach` and the CLI. Default: a private one. */
     control?: string
-    log?: 'off' | 'error' | 'warn' | 'info' | 'debug' | 'trace'
+    /** A level, or levels by subject as in `warn,grapevine::detector=debug`. */
+    log?: 'off' | 'error' | 'warn' | 'info' | 'debug' | 'trace' | `${string}=${string}`
     leave_timeout?: Duration
     name?: string
     zone?: string

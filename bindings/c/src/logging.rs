@@ -26,6 +26,7 @@ pub enum gv_level {
     GV_LOG_WARNING = 2,
     GV_LOG_INFO = 3,
     GV_LOG_DEBUG = 4,
+    GV_LOG_TRACE = 5,
 }
 
 #[repr(C)]
@@ -33,6 +34,7 @@ pub enum gv_level {
 pub struct gv_line {
     level: gv_level,
     text: *const c_char,
+    target: *const c_char,
 }
 
 /// The value of [`guest::forks`] in the process whose log has a reader.
@@ -67,7 +69,7 @@ pub(crate) fn prepare_with_log() -> Result<(), Problem> {
 #[unsafe(no_mangle)]
 pub extern "C" fn gv_take_log(level: c_int) -> *mut gv_log {
     run(|| {
-        let level = usize::try_from(level).ok().and_then(|n| LevelFilter::iter().take(5).nth(n));
+        let level = usize::try_from(level).ok().and_then(|n| LevelFilter::iter().nth(n));
         let level = level.ok_or_else(|| Problem::new("config", "`level` is not a gv_level"))?;
         prepare()?;
         HAS_READER.store(guest::forks(), Ordering::SeqCst);
@@ -86,9 +88,13 @@ pub extern "C-unwind" fn gv_next_line(log: *mut gv_log, timeout: c_int) -> *mut 
     wait(timeout, ("line", null_mut()), |step| {
         let log = borrow(log)?;
         received(log.recv_timeout(poll(&log, step)?), |line| {
-            let levels = [GV_LOG_OFF, GV_LOG_ERROR, GV_LOG_WARNING, GV_LOG_INFO];
-            let level = levels.get(line.level as usize).copied().unwrap_or(GV_LOG_DEBUG);
-            one(&line, |line, texts| gv_line { level, text: texts.put(&line.text) })
+            let levels = [GV_LOG_OFF, GV_LOG_ERROR, GV_LOG_WARNING, GV_LOG_INFO, GV_LOG_DEBUG];
+            let level = levels.get(line.level as usize).copied().unwrap_or(GV_LOG_TRACE);
+            one(&line, |line, texts| gv_line {
+                level,
+                text: texts.put(&line.text),
+                target: texts.put(&line.target),
+            })
         })
     })
 }

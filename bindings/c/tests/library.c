@@ -534,6 +534,15 @@ static void a_node_reports_on_itself(gv_node *node) {
         gv_free(line);
     }
     gv_end_log(log);
+    log = gv_take_log(GV_LOG_TRACE);
+    CHECK(gv_join(node, (const char *[]){"127.0.0.1:1", NULL}, 1) == -1);
+    for (int found = 0; !found;) {
+        gv_line *line = gv_next_line(log, LONG);
+        CHECK(line);
+        found = line->level == GV_LOG_TRACE && !strcmp(line->target, "grapevine::transport");
+        gv_free(line);
+    }
+    gv_end_log(log);
 }
 
 static void *wait_for_calls(void *calls) {

@@ -42,13 +42,18 @@ fn directives(pattern: &str) -> Result<(Option<f64>, bool)> {
     Ok((message.timeout().map(|timeout| timeout.as_secs_f64() * 1e3), message.is_idempotent()))
 }
 
+/// `level` is a number from Python's `logging`.
 #[pyfunction]
-fn take_log(debug: bool) -> Result<Source> {
+fn take_log(level: i64) -> Result<Source> {
     if grapevine_embed::host::has_lost_threads() {
         return Err(grapevine::Error::Forked.into());
     }
     guest::prepare();
-    let level = if debug { LevelFilter::Debug } else { LevelFilter::Info };
+    let level = match level {
+        1..=5 => LevelFilter::Trace,
+        ..=10 => LevelFilter::Debug,
+        _ => LevelFilter::Info,
+    };
     Ok(Source::new(Kind::Log(grapevine_embed::host::take_log(level).pollable()?)))
 }
 

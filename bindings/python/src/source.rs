@@ -61,9 +61,9 @@ impl Source {
                 Ok(call) => return Ok(read_or_refuse(py, inbox, &call)),
                 Err(error) => Err(error),
             },
-            Kind::Log(source) => {
-                source.recv_timeout(now).map(|it| plain(py, &(it.level.as_str(), it.text)))
-            }
+            Kind::Log(source) => source
+                .recv_timeout(now)
+                .map(|it| plain(py, &(it.level.as_str(), it.target, it.text))),
         };
         match item {
             Ok(item) => item.map(Some),

@@ -153,3 +153,16 @@ socket.socket(type=socket.SOCK_DGRAM).bind(address)
     host = program(START + source, other.addr)
     assert host.communicate(timeout=LONG)[0] == "forked\n" * 3 + "0 joined\n"
     assert host.returncode == 0
+
+
+def test_debug_lines_reach_the_logger_of_their_subject(program, other):
+    host = program(
+        "import logging, sys\n"
+        "logging.basicConfig(stream=sys.stdout, format='%(levelname)s %(name)s')\n"
+        "logging.getLogger('grapevine.join').setLevel(logging.DEBUG)\n"
+        + START
+        + "node.wait_joined()",
+        other.addr,
+    )
+    lines = host.communicate(timeout=LONG)[0].splitlines()
+    assert {line for line in lines if "DEBUG" in line} == {"DEBUG grapevine.join"}

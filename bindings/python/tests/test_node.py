@@ -277,9 +277,12 @@ def test_misspelled_names_are_caught(tmp_path):
     assert [line.split(":")[1] for line in report.splitlines() if ": error" in line] == ["3", "4"]
 
 
+JOIN_LOG = "grapevine.join"
+
+
 def test_library_uses_logging(caplog):
     with caplog.at_level(logging.WARNING), Node(seed="127.0.0.1:1", interval="50ms") as node:
-        until(lambda: any(it.name == "grapevine" and "seed" in it.message for it in caplog.records))
+        until(lambda: any("seed" in it.message for it in caplog.records if it.name == JOIN_LOG))
         with pytest.raises(Error, match="does not answer"):
             node.wait_joined(0.05)
 

@@ -114,8 +114,19 @@ fn without_empty_variable(arg: Arg) -> Arg {
     if is_empty { arg.env(Resettable::Reset) } else { arg }
 }
 
-fn level(text: &str) -> Result<LevelFilter, &'static str> {
-    text.parse().map_err(|_| "the levels are off, error, warn, info, debug and trace")
+/// Checks what `env_logger` would ignore, or mistake for a target.
+fn log_filter(text: &str) -> Result<String, &'static str> {
+    for directive in text.split(',') {
+        let (target, level) =
+            directive.trim().split_once('=').unwrap_or(("grapevine", directive.trim()));
+        if level.parse::<LevelFilter>().is_err() {
+            return Err("the levels are off, error, warn, info, debug and trace");
+        }
+        if !target.starts_with("grapevine") || target.contains([' ', '/']) {
+            return Err("write a subject's level like this: grapevine::detector=debug");
+        }
+    }
+    Ok(text.to_owned())
 }
 
 /// The values given for the library's settings. Each setting has an option and an environment
@@ -765,9 +776,10 @@ pub struct AgentArgs {
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub settings: SettingArgs,
-    /// The log level: off, error, warn, info, debug or trace [default: RUST_LOG, or info].
-    #[arg(long, env = "GRAPEVINE_LOG", value_name = "LEVEL", value_parser = level)]
-    pub log: Option<LevelFilter>,
+    /// The log level: off, error, warn, info, debug or trace. A subject can have its own, as in
+    /// `warn,grapevine::detector=debug` [default: RUST_LOG, or info].
+    #[arg(long, env = "GRAPEVINE_LOG", value_name = "LEVEL", value_parser = log_filter)]
+    pub log: Option<String>,
     /// Log which shared keys this agent's clients change or delete, without values, at the level
     /// `info`. After a burst of 100, the limit for each kind of write is one a second.
     #[arg(long, env = "GRAPEVINE_LOG_SHARED_WRITES", value_parser = FalseyValueParser::new())]

@@ -32,7 +32,7 @@ struct Lines {
     dropped: Arc<AtomicU64>,
 }
 
-/// Formats and filters records. `set_level` replaces the filter.
+/// Formats and filters records. `set_filter` replaces the filter.
 struct Logger {
     lines: Lines,
     current: RwLock<env_logger::Logger>,
@@ -59,14 +59,14 @@ pub fn start() -> io::Result<Log> {
     thread::Builder::new().name("log".to_owned()).spawn(move || write(&received, &dropped))?;
     let current = RwLock::new(lines.logger(None));
     log::set_logger(LOGGER.get_or_init(|| Logger { lines, current })).map_err(io::Error::other)?;
-    set_level(None);
+    set_filter(None);
     Ok(log)
 }
 
-/// Sets the log level of a running agent. `None` returns to `RUST_LOG`, with the default `info`.
-pub fn set_level(level: Option<LevelFilter>) {
+/// Sets the log filter of a running agent. `None` returns to `RUST_LOG`, with the default `info`.
+pub fn set_filter(filter: Option<&str>) {
     let Some(logger) = LOGGER.get() else { return };
-    let current = logger.lines.logger(level);
+    let current = logger.lines.logger(filter);
     log::set_max_level(current.filter());
     *logger.current.write().unwrap_or_else(PoisonError::into_inner) = current;
 }
@@ -124,11 +124,11 @@ impl log::Log for Logger {
 }
 
 impl Lines {
-    fn logger(&self, level: Option<LevelFilter>) -> env_logger::Logger {
-        let mut builder = match level {
-            Some(level) => {
+    fn logger(&self, filter: Option<&str>) -> env_logger::Logger {
+        let mut builder = match filter {
+            Some(filter) => {
                 let mut builder = Builder::new();
-                builder.filter_level(level);
+                builder.filter_level(LevelFilter::Info).parse_filters(filter);
                 builder
             }
             None => of_environment("info"),

@@ -34,7 +34,7 @@ Pattern = Union[str, Mapping[str, Any]]
 Message = Union[Mapping[str, Any], None]
 Opened = TypeVar("Opened", bound=Waitable)
 
-LEVELS = {"ERROR": logging.ERROR, "WARN": logging.WARNING, "INFO": logging.INFO}
+LEVELS = {"ERROR": logging.ERROR, "WARN": logging.WARNING, "INFO": logging.INFO, "TRACE": 5}
 
 # A node runs until it is closed, like a thread, even if nothing refers to it.
 _open: set[Node] = set()
@@ -644,7 +644,8 @@ def _start_threads() -> None:
     """Starts passing on the library's log and results. A node's threads never wait for the GIL."""
     global _log
     if _log is None:
-        _log = _native.take_log(log.isEnabledFor(logging.DEBUG))
+        names = [name for name in list(log.manager.loggerDict) if name.split(".")[0] == log.name]
+        _log = _native.take_log(min(logging.getLogger(name).getEffectiveLevel() for name in names))
         start_thread(_write_log, None)
     waker.start()
 
@@ -652,7 +653,10 @@ def _start_threads() -> None:
 def _write_log(timeout: float | None) -> None:
     with suppress_end():
         while _log and (line := take(_log, timeout)):
-            log.log(LEVELS.get(line[0], logging.DEBUG), "%s", line[1])
+            level, target, text = line
+            crate, *path = target.split("::")
+            logger = log.getChild(path[0]) if crate == log.name and path else log
+            logger.log(LEVELS.get(level, logging.DEBUG), "%s", text)
 
 
 @atexit.register

@@ -118,7 +118,7 @@ impl Configuration {
         for key in new.file.keys().filter(|key| own_keys.is_announced(key)) {
             log::warn!("ignoring `{key}` in {}, because a client announces it", new.file.path);
         }
-        logging::set_level(new.args.log);
+        logging::set_filter(new.args.log.as_deref());
         let differs =
             |id: &&str| !RELOADED.contains(id) && self.values.get(*id) != new.values.get(*id);
         let waiting: Vec<&str> = new.values.keys().map(String::as_str).filter(differs).collect();

@@ -87,7 +87,7 @@ pub fn run() -> Result<(), Failure> {
 fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let args = &configuration.args;
     let settings = &configuration.settings;
-    logging::set_level(args.log);
+    logging::set_filter(args.log.as_deref());
     variables::check()?;
     system::allow_open_files();
     let (end, ends) = bounded(8);

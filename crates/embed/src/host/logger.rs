@@ -18,6 +18,8 @@ static READERS: LazyLock<Arc<Mutex<Subscribers<LogLine>>>> = LazyLock::new(Arc::
 pub struct LogLine {
     /// The severity.
     pub level: Level,
+    /// The subject, such as `grapevine::detector`.
+    pub target: String,
     /// The text, without control characters.
     pub text: String,
 }
@@ -35,7 +37,7 @@ impl Published for LogLine {
 
     fn missed(count: u64) -> Self {
         let text = format!("dropped {count} log messages, because they were not read");
-        LogLine { level: Level::Warn, text }
+        LogLine { level: Level::Warn, target: "grapevine".to_owned(), text }
     }
 
     fn bytes(&self) -> usize {
@@ -65,7 +67,8 @@ impl log::Log for Logger {
     fn log(&self, record: &Record<'_>) {
         // Messages may contain text from other members.
         let text = hide_keys(&record.args().to_string()).replace(char::is_control, " ");
-        READERS.lock().publish(&LogLine { level: record.level(), text });
+        let target = record.target().to_owned();
+        READERS.lock().publish(&LogLine { level: record.level(), target, text });
     }
 
     fn flush(&self) {}

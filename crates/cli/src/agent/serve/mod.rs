@@ -19,7 +19,6 @@ use crate::agent::serve::jobs::{Job, JobHandle, Jobs};
 use crate::args::AgentArgs;
 use crate::failure::Failure;
 use crate::output::{self, Output, Stopped};
-use crate::plain::printable;
 use crate::shell::{self, Groups};
 
 /// The commands, with the patterns that they answer.
@@ -179,11 +178,7 @@ impl Runner {
             started.kill();
         }
         let stderr = output.stderr_text();
-        log::debug!(
-            "the command for {pattern} ran for {:?}{}",
-            begun.elapsed(),
-            printable(&stderr)
-        );
+        log::trace!("the command for {pattern} ran for {:?}", begun.elapsed());
         let failure = |code, what: String| {
             service::Failure::new(code, format!("the command for {pattern} {what}{stderr}"))
         };

@@ -63,6 +63,28 @@ fn keys_and_settings_are_reloaded() {
 }
 
 #[test]
+fn one_subject_can_be_turned_on_and_off() {
+    let folder = TempDir::new().unwrap();
+    let settings = folder.path().join("settings");
+    fs::write(&settings, "").unwrap();
+    let options = ["--config", settings.to_str().unwrap(), "--seed", "127.0.0.1:1"];
+    let agent = Agent::start_within(&DETACHED, &options, |_| ());
+    let reload = |text: &str| {
+        fs::write(&settings, text).unwrap();
+        agent.process.signal(Signal::HUP);
+    };
+    reload("log = 'grapevine::transport=trace'");
+    agent.logs("TRACE grapevine::transport] sent compare to 127.0.0.1:1");
+    assert!(!agent.process.errors().contains("DEBUG grapevine::join"));
+
+    reload("log = 'grapevine::join=debug'");
+    agent.logs("DEBUG grapevine::join");
+    // The same step has sent another contact.
+    let log = agent.terminate().err;
+    assert!(!log.split_once("DEBUG grapevine::join").unwrap().1.contains("TRACE"), "{log}");
+}
+
+#[test]
 fn sighup_without_files_is_ignored() {
     let agent = Agent::start_within(&DETACHED, &[], |command| {
         command.env_remove("GRAPEVINE_KEY_FILE");
