@@ -249,7 +249,7 @@ impl Silence {
     }
 
     /// Whether the probe with this number belongs in the log. A member's very first one is routine,
-    /// and those of a long outage say nothing new.
+    /// and more probes during a long outage say nothing new.
     pub(super) fn is_notable(&self, probe: u8) -> bool {
         let first = if self.counter == 0 { 2 } else { 1 };
         (first..=2 * UNANSWERED).contains(&probe)
