@@ -535,7 +535,8 @@ static void a_node_reports_on_itself(gv_node *node) {
     }
     gv_end_log(log);
     log = gv_take_log(GV_LOG_TRACE);
-    CHECK(gv_join(node, (const char *[]){"127.0.0.1:1", NULL}, 1) == -1);
+    const char *nobody[] = {"127.0.0.1:1", NULL};
+    CHECK(gv_join(node, nobody, 1) == -1);
     for (int found = 0; !found;) {
         gv_line *line = gv_next_line(log, LONG);
         CHECK(line);
