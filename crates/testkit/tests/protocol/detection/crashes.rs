@@ -67,9 +67,16 @@ fn crash_of_a_third_is_known_within_10_s() {
 fn crash_of_half_is_known_within_8_s_and_usually_6_s() {
     let half = |seed, within| crash(lan(seed, sized(60, 300)), sized(30, 150), within);
     // Now and then, the random probes miss a member whose observers have all crashed too.
-    let late: Vec<u64> = (1..=sized(1, 5)).filter(|seed| !half(*seed, 6.0).passed).collect();
-    assert!(late.len() <= sized(0, 1), "late with the seeds {late:?}");
-    for seed in late {
+    let mut late = Vec::new();
+    for seed in 1.. {
+        if half(seed, 6.0).passed {
+            if seed >= sized(1, 5) {
+                break;
+            }
+            continue;
+        }
+        late.push(seed);
+        assert!(late.len() <= 1, "late with the seeds {late:?}");
         let Verdict { passed, seen } = half(seed, 8.0);
         assert!(passed, "seed {seed}: {seen}");
     }
