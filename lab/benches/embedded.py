@@ -9,6 +9,7 @@ takes about two minutes. The members run in a new network namespace.
 
 import json
 import os
+import resource
 import signal
 import statistics
 import subprocess
@@ -146,6 +147,9 @@ class Member:
     def cpu(self):
         return time.process_time()
 
+    def wakeups(self):
+        return resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw
+
     def footprint(self):
         return (status("VmRSS") - self.memory_before) * 1024 / 1e6, status("Threads")
 
@@ -249,7 +253,10 @@ def messages(members):
 
 
 def calls(members):
+    before = members[SUBSCRIBER].ask("wakeups")
     yield "A call (ms)", spread(members[PUBLISHER].ask("call", CALLS))
+    wakeups = members[SUBSCRIBER].ask("wakeups") - before
+    yield "A call: wakeups at the provider", number(wakeups / CALLS)
 
 
 def failures(members):

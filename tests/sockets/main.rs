@@ -21,5 +21,7 @@ mod maps;
 mod memory_network;
 mod discovery;
 mod select;
+#[cfg(target_os = "linux")]
+mod yielding;
 
 use harness::*;

@@ -78,6 +78,7 @@ struct Metric {
 const CPU: Metric = Metric { field: "cpu_millicores", label: "CPU per node (millicores)" };
 const TRAFFIC: Metric = Metric { field: "kb_per_s", label: "Traffic per node (kB/s)" };
 const DATAGRAMS: Metric = Metric { field: "datagrams_per_s", label: "Datagrams per node (1/s)" };
+const WAKEUPS: Metric = Metric { field: "wakeups_per_s", label: "Wakeups per node (1/s)" };
 const MEMORY: Metric = Metric { field: "mb", label: "Memory per node (MB)" };
 const ALLOCATIONS: Metric =
     Metric { field: "allocations_per_round", label: "Allocations per node and interval" };
@@ -154,7 +155,7 @@ fn busy(runner: &mut Runner, directory: &Path) -> Outcome<()> {
 }
 
 fn size(runner: &mut Runner, directory: &Path) -> Outcome<()> {
-    let table = Table::new(&[TRAFFIC, CPU, MEMORY, FALSE_FAILURES, DROPPED]);
+    let table = Table::new(&[TRAFFIC, CPU, WAKEUPS, MEMORY, FALSE_FAILURES, DROPPED]);
     let mut traffic = Curves::default();
     let mut cpu = Curves::default();
     for nodes in [10, 100, 300, 1_000] {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::usage::{Usage, resident_bytes};
+use crate::usage::{Usage, resident_bytes, wakeups};
 use crate::{IS_NETWORK_DOWN, Outcome, Settings};
 
 /// The timeout for every measurement.
@@ -80,9 +80,11 @@ pub fn idle(settings: &Settings, cluster: &mut impl Cluster) -> Outcome<Value> {
 
     // Read the traffic first and last, because reading it takes a while.
     let sent = cluster.sent();
+    let woken = wakeups()?;
     let before = Usage::read();
     sleep(Duration::from_secs(settings.seconds));
     let after = Usage::read();
+    let woken_later = wakeups()?;
     let sent_later = cluster.sent();
 
     let nodes = settings.nodes as f64;
@@ -93,6 +95,7 @@ pub fn idle(settings: &Settings, cluster: &mut impl Cluster) -> Outcome<Value> {
         "cpu_millicores": (after.cpu - before.cpu).as_secs_f64() * 1e3 / node_seconds,
         "datagrams_per_s": (sent_later.0 - sent.0) as f64 / node_seconds,
         "kb_per_s": (sent_later.1 - sent.1) as f64 / 1e3 / node_seconds,
+        "wakeups_per_s": (woken_later - woken) / node_seconds,
         "allocations_per_round": (after.allocations - before.allocations) as f64 / node_rounds,
         "mb": (resident - baseline) / 1e6 / nodes,
         "gb_of_all": resident / 1e9,

@@ -2,6 +2,7 @@
 
 use std::alloc::System;
 use std::fs;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
@@ -15,10 +16,24 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// Returns the resident set size of this process.
 pub fn resident_bytes() -> Outcome<f64> {
-    let status = fs::read_to_string("/proc/self/status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kilobytes = line.and_then(|line| line.split_whitespace().next());
-    Ok(kilobytes.ok_or("/proc/self/status has no VmRSS")?.parse::<f64>()? * 1_024.0)
+    Ok(status(Path::new("/proc/self"), "VmRSS:")? * 1_024.0)
+}
+
+/// Returns how often the running threads have gone to sleep and been woken again.
+pub fn wakeups() -> Outcome<f64> {
+    let mut total = 0.0;
+    for thread in fs::read_dir("/proc/self/task")? {
+        // It may have just ended.
+        total += status(&thread?.path(), "voluntary_ctxt_switches:").unwrap_or(0.0);
+    }
+    Ok(total)
+}
+
+fn status(task: &Path, field: &str) -> Outcome<f64> {
+    let status = fs::read_to_string(task.join("status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field));
+    let number = line.and_then(|line| line.split_whitespace().next());
+    Ok(number.ok_or_else(|| format!("{} has no {field}", task.display()))?.parse()?)
 }
 
 /// A snapshot of cumulative resource usage.
