@@ -7,6 +7,9 @@ use std::io;
 use std::net::Shutdown;
 
 use socket2::SockRef;
+use strum::VariantArray;
+
+use crate::protocol::logging::Subject;
 
 // Parsing and checking settings.
 pub use crate::config::{at_most, resolve, with_port};
@@ -35,6 +38,14 @@ pub use crate::runtime::subscription::{Published, Subscribers};
 pub use crate::portable::{BYTES_KEY, ExactNumbers, INTEGER_TOO_LARGE};
 // Reading any serde data as JSON.
 pub use crate::value::{Json, JsonSeed};
+
+/// The log target of the decisions about where calls go.
+pub const CALLS_LOG_TARGET: &str = Subject::Calls.target();
+
+/// Returns the log targets of all subjects.
+pub fn log_targets() -> Vec<&'static str> {
+    Subject::VARIANTS.iter().map(|subject| subject.target()).collect()
+}
 
 /// Returns the wall clock, in milliseconds since the Unix epoch.
 pub fn wall_clock() -> u64 {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::node::Node;
 use crate::protocol::JoinId;
+use crate::protocol::logging::Subject;
 
 impl Node {
     /// Blocks until this node has joined the cluster or `timeout` elapses.
@@ -81,6 +82,7 @@ impl Node {
         let is_first = self.inner.early_read_check.set(()).is_ok();
         if is_first && !self.with_core(|core, _| core.has_joined(None)) {
             log::warn!(
+                target: Subject::Join.target(),
                 "node {} was read before it had joined its cluster, so members and keys may be \
                  missing from the result; call `wait_joined` first",
                 self.addr()

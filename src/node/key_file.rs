@@ -13,6 +13,7 @@ use crate::keyring::Keyring;
 use crate::keyring::file::KeyFile;
 use crate::node::{Builder, Node, WeakNode};
 use crate::process;
+use crate::protocol::logging::Subject;
 use crate::runtime::subscription::Subscription;
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{AtomicBool, Mutex, Ordering};
@@ -23,6 +24,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 /// Reading takes about 20 KiB; the rest is for loggers.
 const STACK_BYTES: usize = 256 << 10;
+const LOG_TARGET: &str = Subject::Transport.target();
 
 impl KeyFile {
     /// Loads this file's keys into `node`, and reloads them whenever the file changes.
@@ -322,9 +324,12 @@ impl Watcher {
             let path = self.file.path().display();
             match problem {
                 Some(problem) => {
-                    log::warn!("cannot use key file {path}, keeping the current keys: {problem}");
+                    log::warn!(
+                        target: LOG_TARGET,
+                        "cannot use key file {path}, keeping the current keys: {problem}"
+                    );
                 }
-                None => log::info!("key file {path} is valid again"),
+                None => log::info!(target: LOG_TARGET, "key file {path} is valid again"),
             }
         }
         result

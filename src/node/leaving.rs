@@ -6,6 +6,7 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::node::{Inner, Node};
 use crate::protocol::Core;
+use crate::protocol::logging::Subject;
 use crate::protocol::saving::Saver;
 
 /// How long a node that is dropped waits for peers that don't answer.
@@ -65,7 +66,7 @@ impl Node {
 /// Logs the outcome of a leave whose caller gets no result, if shared keys may be lost.
 pub fn log_lost_writes(left: &Result<(), Error>) {
     if let Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) = left {
-        log::error!("while leaving: {error} ({})", error.code());
+        log::error!(target: Subject::Membership.target(), "while leaving: {error} ({})", error.code());
     }
 }
 
@@ -128,6 +129,7 @@ impl Inner {
         }
         if self.backend.read(|core, _| core.stats().messages_retained > 0) {
             log::warn!(
+                target: Subject::Membership.target(),
                 "too few peers have confirmed the leave, so subscribers may miss this node's last \
                  messages; check the network"
             );

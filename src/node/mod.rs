@@ -48,6 +48,7 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
 use crate::node::backend::Backend;
+use crate::protocol::logging::Subject;
 use crate::protocol::{Core, Output};
 use crate::runtime::advertise::{self, Chooser};
 use crate::runtime::transport::Transport;
@@ -145,6 +146,7 @@ impl Node {
         transport.set_source(advertise.ip());
         if !transport.can_reach(advertise) {
             log::warn!(
+                target: Subject::Join.target(),
                 "the advertised address {advertise} and the bound address {bound} are in \
                  different address families, so peers bound the same way cannot reach this node; \
                  use IPv4 or IPv6 for both, or bind [::]"
@@ -169,7 +171,8 @@ impl Node {
             .thread_ids
             .get_or_init(|| threads.iter().map(|thread| thread.thread().id()).collect());
         *node.inner.threads.lock() = threads;
-        log::info!("node {} started, bound to {bound}", node.name().at(node.addr()));
+        let label = node.name().at(node.addr());
+        log::info!(target: Subject::Join.target(), "node {label} started, bound to {bound}");
         plaintext::Listener::Gossip(bound).warn_if_open(&node);
         Ok((node, prepared))
     }

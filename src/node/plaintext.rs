@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use super::Node;
+use crate::protocol::logging::Subject;
 
 /// A socket that a node or one of its services listens on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +52,7 @@ impl Listener {
             }
         };
         log::warn!(
+            target: Subject::Transport.target(),
             "accepting unencrypted {traffic} on {addr}, so anyone who can reach it can {risk}; \
              {advice}"
         );

@@ -21,6 +21,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// What a line is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
 pub(crate) enum Subject {
+    /// Used by `grapevine-service`.
+    Calls,
     Detector,
     Join,
     Membership,
@@ -33,6 +35,7 @@ pub(crate) enum Subject {
 impl Subject {
     pub(crate) const fn target(self) -> &'static str {
         match self {
+            Subject::Calls => "grapevine::calls",
             Subject::Detector => "grapevine::detector",
             Subject::Join => "grapevine::join",
             Subject::Membership => "grapevine::membership",

@@ -26,6 +26,7 @@ use crate::config::Config;
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::process;
+use crate::protocol::logging::Subject;
 use crate::protocol::{Core, Output};
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{self, Ordering};
@@ -84,6 +85,7 @@ pub(crate) fn start(
                 // The logger may be what panicked, and may do so again.
                 thread_runtime.stop(Some(name));
                 log::error!(
+                    target: Subject::Membership.target(),
                     "thread {name} panicked, so the node has stopped; unless your logger or \
                      transport caused it, please report this bug"
                 );
@@ -161,7 +163,10 @@ impl ReceiveErrors {
         }
         if self.last_log.is_none_or(|last| sync::now() - last >= LOG_PAUSE) {
             self.last_log = Some(sync::now());
-            log::warn!("cannot receive datagrams: {error}; will retry");
+            log::warn!(
+                target: Subject::Transport.target(),
+                "cannot receive datagrams: {error}; will retry"
+            );
         }
         let backoff = self.backoff;
         self.backoff = (backoff * 2).min(MAX_BACKOFF);

@@ -115,15 +115,16 @@ fn without_empty_variable(arg: Arg) -> Arg {
 }
 
 /// Checks what `env_logger` would ignore, or mistake for a target.
-fn log_filter(text: &str) -> Result<String, &'static str> {
-    for directive in text.split(',') {
-        let (target, level) =
-            directive.trim().split_once('=').unwrap_or(("grapevine", directive.trim()));
+fn log_filter(text: &str) -> Result<String, String> {
+    let subjects = grapevine::support::log_targets();
+    for directive in text.split(',').map(str::trim) {
+        let (target, level) = directive.split_once('=').unwrap_or(("grapevine", directive));
         if level.parse::<LevelFilter>().is_err() {
-            return Err("the levels are off, error, warn, info, debug and trace");
+            return Err("the levels are off, error, warn, info, debug and trace".to_owned());
         }
-        if !target.starts_with("grapevine") || target.contains([' ', '/']) {
-            return Err("write a subject's level like this: grapevine::detector=debug");
+        let is_crate = ["grapevine", "grapevine_cli", "grapevine_service"].contains(&target);
+        if !is_crate && !subjects.contains(&target) {
+            return Err(format!("the subjects are {}", subjects.join(", ")));
         }
     }
     Ok(text.to_owned())

@@ -133,6 +133,8 @@ impl Lines {
             }
             None => of_environment("info"),
         };
+        // Most of what the log explains happens within a second.
+        builder.format_timestamp_millis();
         if is_journal() {
             // The journal adds the time, and takes the priority from this prefix (sd-daemon(3)).
             builder.format(|out, record| {

@@ -12,11 +12,11 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use grapevine::support::CALLS_LOG_TARGET;
+
 use crate::error::{ActError, code};
 use crate::lock::Mutex;
 
-/// The subject of the decisions about where calls go.
-pub(crate) const LOG_TARGET: &str = "grapevine::calls";
 /// The number of recent calls by which a candidate is judged.
 const WINDOW: u32 = u64::BITS;
 /// The number of calls that show how it is doing right now.
@@ -137,13 +137,13 @@ impl Decision {
     pub(crate) fn log(self, candidate: &dyn Display, pattern: &dyn Display) {
         match self {
             Decision::Ejected { calls, errors, timeouts } => log::warn!(
-                target: LOG_TARGET,
+                target: CALLS_LOG_TARGET,
                 "{candidate} fails or hangs far more often than the other providers of {pattern}, \
                  so it is ejected until a call to it succeeds ({errors} errors and {timeouts} \
                  timeouts in its last {calls} calls)"
             ),
             Decision::Restored { after } => log::debug!(
-                target: LOG_TARGET,
+                target: CALLS_LOG_TARGET,
                 "{candidate} gets calls for {pattern} again, {after:.1?} after it was ejected"
             ),
         }

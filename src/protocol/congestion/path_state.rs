@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::{PathStats, PeerAddr};
+use crate::protocol::clock::Limiter;
 use crate::protocol::congestion::delay::DelayFilter;
 use crate::protocol::congestion::distances::LOCAL_RTT;
 use crate::protocol::congestion::rtt::{MIN_LATENESS, RttEstimator};
@@ -36,6 +37,9 @@ const MUCH_LOSS: f32 = 0.125;
 const SOME_LOSS: f32 = 0.01;
 /// The share of lost datagrams is averaged over about this many.
 const LOSS_SAMPLES: usize = 32;
+/// This many of a path's timeouts are logged at once, and then one per period.
+const LOGGED_TIMEOUTS: u32 = 10;
+const TIMEOUT_LOG_PERIOD: Duration = Duration::from_secs(30);
 /// The longest run of timeouts that counts toward their average.
 const MAX_RANDOM_RUN: u32 = 3;
 /// An estimate that hasn't been used for this long is out of date (RFC 7661, section 4.4.3).
@@ -421,6 +425,7 @@ struct Slot {
     peer: PeerAddr,
     used: Instant,
     logged: Condition,
+    timeout_logs: Limiter,
     path_state: PathState,
 }
 
@@ -446,7 +451,14 @@ impl PathStates {
         }
         let index = self.find(peer).unwrap_or_else(|index| {
             let path_state = PathState::new(guess, now);
-            self.0.insert(index, Slot { peer, used: now, logged: Condition::Clear, path_state });
+            let slot = Slot {
+                peer,
+                used: now,
+                logged: Condition::Clear,
+                timeout_logs: Limiter::default(),
+                path_state,
+            };
+            self.0.insert(index, slot);
             index
         });
         self.0[index].used = now;
@@ -503,6 +515,13 @@ impl PathStates {
             }
         }
         None
+    }
+
+    /// Whether a timeout belongs in the log. On a busy path, a little loss causes so many that they
+    /// would crowd out the other lines.
+    pub(crate) fn may_log_timeout(&mut self, now: Instant, peer: PeerAddr) -> bool {
+        let Ok(index) = self.find(peer) else { return true };
+        self.0[index].timeout_logs.allows(now, TIMEOUT_LOG_PERIOD, LOGGED_TIMEOUTS)
     }
 
     /// Forgets what is out of date.

@@ -321,6 +321,11 @@ impl Context {
         }
     }
 
+    /// Whether to log that something sent to this peer has timed out.
+    pub(crate) fn may_log_timeout(&mut self, peer: PeerAddr) -> bool {
+        is_on!(self.out, Debug, Replication) && self.path_states.may_log_timeout(self.now, peer)
+    }
+
     /// The path to a peer, or to an unknown address.
     pub(crate) fn path_to(&self, peer: PeerAddr) -> Path {
         let to = peer.socket_addr();

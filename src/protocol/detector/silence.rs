@@ -66,7 +66,7 @@ pub(super) enum Sign {
 }
 
 /// What another member has said about a silent one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Opinion {
     Outstanding,
     NoHeartbeat,
@@ -253,6 +253,11 @@ impl Silence {
     pub(super) fn is_notable(&self, probe: u8) -> bool {
         let first = if self.counter == 0 { 2 } else { 1 };
         (first..=2 * UNANSWERED).contains(&probe)
+    }
+
+    /// Whether this member has been asked about the current silence, and hasn't answered yet.
+    pub(super) fn awaits_opinion_of(&self, other: PeerAddr) -> bool {
+        self.probes.count > 0 && self.opinions.contains(&(other, Opinion::Outstanding))
     }
 
     pub(super) fn is_ended_by(&self, sign: SignOfLife) -> bool {

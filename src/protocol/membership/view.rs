@@ -169,6 +169,15 @@ pub(crate) fn review_changes(
     let was_named = named_in != 0;
     if name == cx.members.name(peer) {
         if was_named && named_in != generation {
+            if !had_left {
+                log_at!(
+                    cx.out,
+                    Info,
+                    Membership,
+                    "{} has restarted without leaving",
+                    name.at(peer)
+                );
+            }
             count_restart(cx, &name, had_left);
         }
         return;

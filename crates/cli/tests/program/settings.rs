@@ -203,6 +203,7 @@ fn error_in_the_file_has_its_line() {
         ("[set]\n'a=b' = 1", "line 2: an initial key cannot contain `=`"),
         ("\nlog = 'loud'", "line 2: log"),
         ("\nlog = 'detector=debug'", "line 2: log"),
+        ("\nlog = 'grapevine::detecter=debug'", "line 2: log"),
         ("fanout = 2\nfanout = 3", "line 2: duplicate key"),
         ("\ncluster = blue", "line 2: "),
     ] {

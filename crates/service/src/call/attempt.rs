@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine::Name;
+use grapevine::support::CALLS_LOG_TARGET;
 use serde_json::Value;
 
 use crate::actions::Target;
@@ -16,7 +17,7 @@ use crate::config::with_time_to_answer;
 use crate::context::{Context, Metadata};
 use crate::error::{ActError, code};
 use crate::local::{LocalCall, Origin};
-use crate::outliers::{Decision, Health, LOG_TARGET, Record, Verdict};
+use crate::outliers::{Decision, Health, Record, Verdict};
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::Matcher;
@@ -160,7 +161,7 @@ impl Attempt {
         to: &Option<Arc<Provider>>,
         tried: &Tried,
     ) {
-        if log::log_enabled!(target: LOG_TARGET, log::Level::Debug)
+        if log::log_enabled!(target: CALLS_LOG_TARGET, log::Level::Debug)
             && let Some(total) = self.runtime.counters.failovers_to_log()
         {
             let [from, to] = [from, to].map(|provider| match provider {
@@ -168,7 +169,7 @@ impl Attempt {
                 None => "this node".to_owned(),
             });
             log::debug!(
-                target: LOG_TARGET,
+                target: CALLS_LOG_TARGET,
                 "a call fails over from {from} to {to}, because {} (failovers so far: {total})",
                 tried.reason
             );

@@ -32,6 +32,23 @@ fn survivor_of_two_says_that_nobody_could_confirm_the_failure() {
 }
 
 #[test]
+fn each_second_opinion_is_logged_once() {
+    let (sim, nodes) = recorded_cluster(3);
+    nodes[2].stop();
+    sim.run_for(secs(5));
+    assert_eq!(count(&sim, &["second opinion on m2", "m1 last heard"]), 1);
+}
+
+#[test]
+fn restart_that_comes_before_the_failure_is_logged() {
+    let (sim, nodes) = recorded_cluster(3);
+    nodes[2].stop();
+    sim.run_for(ms(100));
+    sim.start(member("m2", 2)).unwrap().wait_joined(secs(5)).unwrap();
+    assert_eq!(count(&sim, &["INFO", "m2 (", "has restarted without leaving"]), 2);
+}
+
+#[test]
 fn refutation_is_logged() {
     let (sim, nodes) = recorded_cluster(3);
     sim.pause(nodes[2].addr());
@@ -81,7 +98,7 @@ fn transfer_says_when_it_times_out_moves_and_gives_up() {
     nodes[0].set("large", &"x".repeat(30_000)).unwrap();
     nodes[0].stop();
     sim.run_for(secs(60));
-    assert_says(&sim, &["request to m0", "timed out", "outcome: silent"]);
+    assert_says(&sim, &["request to m0", "timed out", "nothing has come back"]);
     assert_says(&sim, &["path to m0", "is silent"]);
     assert_says(&sim, &["a large value of m0", "moves to"]);
     assert_says(&sim, &["giving up on a large value of m0"]);
@@ -119,12 +136,24 @@ fn healthy_cluster_logs_datagrams_but_no_values_and_hardly_any_decisions() {
 }
 
 #[test]
-fn flood_of_decisions_is_cut_short_and_counted() {
+fn timeouts_on_a_lossy_path_do_not_crowd_out_other_lines() {
     let (sim, nodes) = recorded_cluster(2);
-    sim.set_faults(Faults::NONE.with_loss(0.3));
+    sim.set_faults(Faults::NONE.with_loss(0.05));
     write_everything(&sim, &nodes[0], 300);
-    let subject = "10.0.0.2:9000 DEBUG grapevine::replication";
-    assert!(count(&sim, &[subject]) <= 200 + 30);
+    assert!(nodes[1].stats().retries > 50);
+    assert!((1..=12).contains(&count(&sim, &["request to m0", "timed out"])));
+    assert_eq!(count(&sim, &["earlier lines skipped"]), 0);
+}
+
+#[test]
+fn flood_of_decisions_is_cut_short_and_counted() {
+    let (sim, _nodes) = recorded_cluster(2);
+    // Each of these seeds gets a line when it doesn't resolve.
+    let seeds = (0..300).map(|number| format!("seed{number}.test"));
+    let _newcomer = sim.start(at(2).seeds(seeds)).unwrap();
+    sim.run_for(secs(10));
+    let subject = "DEBUG grapevine::join";
+    assert!(count(&sim, &[subject]) <= 200 + 10);
     assert_says(&sim, &[subject, "earlier lines skipped"]);
 }
 

@@ -462,20 +462,19 @@ impl Link {
             if self.timeouts > MAX_TIMEOUTS {
                 self.queue = Queue::default();
             }
-            debug!(
-                cx,
-                Replication,
-                "{} hasn't acked a rumor of {} bytes within {:.1?}, so its changes {}: {}",
-                cx.members.label(self.peer),
-                sent.size,
-                now - sent.at,
-                if self.timeouts > MAX_TIMEOUTS {
-                    "are left to comparisons"
-                } else {
-                    "go out again"
-                },
-                cx.path_state(self.peer)
-            );
+            if cx.may_log_timeout(self.peer) {
+                let is_last = self.timeouts > MAX_TIMEOUTS;
+                debug!(
+                    cx,
+                    Replication,
+                    "{} hasn't acked a rumor of {} bytes within {:.1?}, so its changes {}: {}",
+                    cx.members.label(self.peer),
+                    sent.size,
+                    now - sent.at,
+                    if is_last { "are left to comparisons" } else { "go out again" },
+                    cx.path_state(self.peer)
+                );
+            }
         }
     }
 }

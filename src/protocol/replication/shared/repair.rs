@@ -428,8 +428,8 @@ impl Repair {
                     debug!(
                         cx,
                         Replication,
-                        "giving up on shared keys from {} for now (outcome: {outcome}, requests \
-                         without progress: {})",
+                        "giving up on shared keys from {} for now ({outcome}; requests without \
+                         progress: {})",
                         cx.members.label(ended.pull.server.peer()),
                         ended.pull.failures()
                     );

@@ -6,8 +6,7 @@ use std::fmt;
 pub(super) const MAX_FAILURES: u32 = 10;
 
 /// What has come back for a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
-#[strum(serialize_all = "lowercase")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// Everything that the server has.
     Complete,
@@ -23,6 +22,20 @@ pub(crate) enum Outcome {
     Silent,
     /// There was no request, because the transfer was waiting for a rumor.
     Waited,
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Outcome::Complete => "that member has nothing more",
+            Outcome::Partial => "only a part has arrived",
+            Outcome::Refused => "that member doesn't have the data",
+            Outcome::Promised => "that member is waiting for the data itself",
+            Outcome::Busy => "that member is busy",
+            Outcome::Silent => "nothing has come back",
+            Outcome::Waited => "a rumor is late",
+        })
+    }
 }
 
 /// Whether the server has put a request off for another member or its send budget. It may do that
@@ -57,6 +70,6 @@ impl Ended {
 impl fmt::Display for Ended {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Ended { outcome, failures, .. } = self;
-        write!(f, "outcome: {outcome}, requests without progress: {failures}")
+        write!(f, "{outcome}; requests without progress: {failures}")
     }
 }

@@ -11,7 +11,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::congestion::{Delays, Delivery, PathState};
 use crate::protocol::context::Context;
-use crate::protocol::logging::{debug, is_on};
+use crate::protocol::logging::debug;
 use crate::protocol::replication::transfer::outcome::{Ended, MAX_FAILURES, Outcome, Queued};
 use crate::protocol::wire::{
     AnswerLimit, End, Fragment, MAX_GAP_MICROS, MAX_SITE, SAFE_DATAGRAM, generation_hash, seed_hash,
@@ -400,21 +400,21 @@ impl Requests {
     fn log_timeout(&self, cx: &mut Context, pending: &Pending) {
         // Without any accepted request, the transfer has stopped waiting of its own accord.
         let is_overdue = self.deadline <= cx.now && !self.accepted.is_empty();
-        if is_on!(cx.out, Debug, Replication) && is_overdue && !self.answer.is_whole() {
-            let expected =
-                if self.answer.end.is_some() { self.answer.sent } else { pending.datagrams };
-            debug!(
-                cx,
-                Replication,
-                "a request to {} timed out after {:.1?} with {} of up to {expected} datagrams \
-                 (outcome: {}): {}",
-                cx.members.label(pending.server),
-                cx.now - pending.sent,
-                self.answer.count,
-                self.outcome(),
-                cx.path_state(pending.server)
-            );
+        if !is_overdue || self.answer.is_whole() || !cx.may_log_timeout(pending.server) {
+            return;
         }
+        let Answer { count, sent, end, .. } = self.answer;
+        let expected = if end.is_some() { sent } else { pending.datagrams };
+        debug!(
+            cx,
+            Replication,
+            "a request to {} timed out after {:.1?} with {count} of up to {expected} datagrams, \
+             because {}: {}",
+            cx.members.label(pending.server),
+            cx.now - pending.sent,
+            self.outcome(),
+            cx.path_state(pending.server)
+        );
     }
 
     /// Describes the last answer. The path has `delivered` this many datagrams in all.
