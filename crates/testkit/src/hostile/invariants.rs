@@ -239,7 +239,8 @@ fn of_a_copy(node: &Core, owner: PeerAddr, member: &Peer) {
         "{owner}'s entries are beyond its maximum"
     );
     assert!(confirmed.len() == map.len() || map.has_stale(), "an entry of {owner} is in no index");
-    assert_eq!(node.members().awaiting().any(|peer| peer == owner), !map.has_all_values());
+    let is_incomplete = !map.has_all_values() || map.omitted() != Default::default();
+    assert_eq!(node.members().awaiting().any(|peer| peer == owner), is_incomplete);
     assert!(member.last_servable() <= progress.max_version);
 }
 
