@@ -158,14 +158,18 @@ impl Log {
             frames.push(frame);
         }
         let end = (file.len() - rest.len()) as u64;
-        if frames.is_empty() || end < committed {
+        let has_torn_mark = marks.contains(&None);
+        let has_torn_frame = rest.iter().any(|byte| *byte != 0);
+        // A mark is written once its frame is on the disk, so no crash tears them both.
+        let is_last_save_damaged = has_torn_mark && has_torn_frame && end == committed;
+        if frames.is_empty() || end < committed || is_last_save_damaged {
             return Err(Unreadable::Damaged);
         }
         Ok(Log {
             cluster: String::from_utf8_lossy(header.cluster).into_owned(),
             snapshot: frames.remove(0),
             appended: frames,
-            is_torn: marks.contains(&None) || rest.iter().any(|byte| *byte != 0),
+            is_torn: has_torn_mark || has_torn_frame,
         })
     }
 }
