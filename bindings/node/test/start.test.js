@@ -40,6 +40,14 @@ test('settings take numbers, arrays and objects, and none comes from the environ
   await assert.rejects(start(t, { program: '/nowhere' }), { code: 'no_agent' })
 })
 
+test('the debug lines of one subject reach standard error', async (t) => {
+  const written = t.mock.method(process.stderr, 'write', () => true)
+  await start(t, { seed: '127.0.0.1:1', log: 'warn,grapevine::join=debug' })
+  const log = () => written.mock.calls.map((call) => call.arguments[0]).join('')
+  await until('the join says what it waits for', () => log().includes('DEBUG grapevine::join]'))
+  assert.doesNotMatch(log(), /DEBUG grapevine::(?!join)/)
+})
+
 test('settings can be spelled in camelCase', async (t) => {
   const node = await start(t, { limitsValueBytes: 500, serviceTimeout: 5000 })
   await assert.rejects(node.set('c', 'x'.repeat(600)), { code: 'value_too_large' })

@@ -377,6 +377,32 @@ fn act_waits_for_a_slow_command() {
 }
 
 #[test]
+fn log_explains_an_ejection_a_return_and_a_failover() {
+    let folder = TempDir::new().unwrap();
+    let mended = folder.path().join("mended");
+    let command = format!("cmd:work=cat; test -e {}", quoted(&mended));
+    // A provider stays listed after its crash, so that a call has to fail over.
+    let good = serving(&["cmd:work=cat"], &["--detector-tolerance", "1000"]);
+    let options = ["--seed", &good.peer, "--detector-tolerance", "1000"];
+    let bad = serving(&[&command], &[&options[..], &["--name", "bad"]].concat());
+    let caller = Agent::start(&[&options[..], &["--log", "grapevine::calls=debug"]].concat());
+    knows(&caller, &good.peer, &["cmd:work"]);
+    knows(&caller, &bad.peer, &["cmd:work"]);
+    let mut talk = caller.connect();
+    let mut call_until_logged = |text: &str| {
+        until(text, || {
+            talk.ask(act("cmd:work"));
+            caller.process.errors().contains(text)
+        })
+    };
+    call_until_logged("WARN  grapevine::calls] bad fails or hangs");
+    fs::write(&mended, "").unwrap();
+    call_until_logged("DEBUG grapevine::calls] bad gets calls for cmd:work again");
+    bad.crash();
+    call_until_logged("DEBUG grapevine::calls] a call fails over from bad");
+}
+
+#[test]
 fn calls_are_counted() {
     let server = serving(&["cmd:echo=cat", "cmd:fail=exit 1"], &[]);
     let caller = calling(&server, &["cmd:echo", "cmd:fail"]);
