@@ -97,8 +97,8 @@ impl AntiEntropy {
         fingerprint: u64,
         is_busy: bool,
     ) {
+        // That doesn't postpone the next comparison, because both may have missed the same change.
         if fingerprint == cx.members.fingerprint() {
-            self.postpone(cx.now, cx.config.interval, &mut cx.rng);
             return;
         }
         let only_maps_differ = agrees_on_members(&cx.members, fingerprint);

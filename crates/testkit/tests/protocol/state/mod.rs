@@ -1,6 +1,7 @@
 //! The shared state: keys and TTLs, and how changes spread by rumors and transfers.
 
 mod busy_spells;
+mod missed_together;
 mod distant_members;
 mod exchanges;
 mod keys;
