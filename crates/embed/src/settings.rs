@@ -38,6 +38,7 @@ pub struct Settings {
     /// The file containing the cluster's encryption keys.
     pub key_file: Option<KeyFile>,
     has_bind: bool,
+    has_blank_seed: bool,
     needs_keys: bool,
 }
 
@@ -216,7 +217,8 @@ impl Settings {
 
     /// Changes a setting, or appends to it if it is a list. An empty `text` is ignored, because
     /// environment variables are often set without a value. An empty `key_file` or `pin` is an
-    /// error, because it would turn a protection off.
+    /// error, because it would turn a protection off. [`Settings::complete`] also refuses a list of
+    /// seeds with only blank entries, because the node would start a cluster of its own.
     ///
     /// # Errors
     /// Returns [`SettingError::Unknown`] if there is no such setting, or [`SettingError::Invalid`]
@@ -227,6 +229,10 @@ impl Settings {
             let problem = match setting.name {
                 "key_file" => "it is empty; give a path, or leave it out to run without encryption",
                 "pin" => "it is empty; give a pattern, or leave it out to allow every action",
+                "seed" => {
+                    self.has_blank_seed = true;
+                    return Ok(());
+                }
                 _ => return Ok(()),
             };
             return Err(Error::config(setting.name, problem.to_owned()).into());
@@ -253,6 +259,11 @@ impl Settings {
             && !self.has_bind
         {
             self.node.bind = port_above(listen)?;
+        }
+        if self.has_blank_seed && self.node.seeds.is_empty() {
+            let problem = "every entry is blank; give the address of a member, or leave the setting \
+                           out to start a new cluster";
+            return Err(Error::config("seed", problem.to_owned()));
         }
         self.node.check()?;
         self.service.check()?;

@@ -621,6 +621,9 @@ def _texts(settings: Mapping[str, Any], dumps: Callable[[Any], str]) -> Iterator
                 value = [f"{key}:={dumps(it)}" for key, it in value.items()]
             else:
                 value = [f"{key}={it}" for key, it in value.items()]
+        if name == "seed" and isinstance(value, (list, tuple)):
+            # A list of unset variables is as blank as a list of empty ones.
+            value = [it or "" for it in value]
         for item in value if isinstance(value, (list, tuple)) else [value]:
             if isinstance(item, (int, float)) and form == "DURATION":
                 yield name, f"{milliseconds(item)}ms"
