@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::keyring::Keyring;
 use crate::member::Name;
 use crate::redact::{hide_keys, is_key};
+use crate::seed_lookup::SeedLookup;
 use crate::value::{RESERVED_PREFIX, Value};
 use crate::zone::Zone;
 
@@ -31,6 +32,7 @@ pub struct Config {
     pub advertise: Option<SocketAddr>,
     pub interface: Option<String>,
     pub seeds: Vec<String>,
+    pub seed_lookups: Vec<SeedLookup>,
     pub data_dir: Option<PathBuf>,
     pub cluster: String,
     #[cfg(feature = "encryption")]
@@ -55,6 +57,7 @@ impl Default for Config {
             advertise: None,
             interface: None,
             seeds: Vec::new(),
+            seed_lookups: Vec::new(),
             data_dir: None,
             cluster: DEFAULT_CLUSTER.to_owned(),
             #[cfg(feature = "encryption")]
@@ -192,6 +195,10 @@ impl Limits {
 }
 
 impl Config {
+    pub(crate) fn has_seeds(&self) -> bool {
+        !self.seeds.is_empty() || !self.seed_lookups.is_empty()
+    }
+
     /// The period that the `send_budget` budget applies to.
     pub(crate) fn budget_period(&self) -> Duration {
         self.interval.min(Duration::from_secs(1))

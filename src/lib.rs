@@ -175,6 +175,7 @@ mod value;
 mod json_keys;
 mod event;
 mod stats;
+mod seed_lookup;
 mod config;
 // One member: as a state machine, on threads, and as applications see it.
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]

@@ -42,6 +42,7 @@ class GossiperAgent {
   isWanted = false
   #gossiper
   #options
+  #firstSeeds
   #mirror
   #agent
   // Starts, stops and restarts run one after the other.
@@ -131,12 +132,12 @@ class GossiperAgent {
   async #open() {
     const gossiper = this.#gossiper
     const { address } = await lookup(gossiper.address)
-    const settings = {
-      ...DEFAULTS,
-      ...normalize(this.#options.settings ?? {}),
-      bind: peerName(address, gossiper.port),
-      seed: [...new Set([...gossiper.seeds, ...gossiper.livePeers().slice(0, REMEMBERED_PEERS)])],
-    }
+    const settings = { ...DEFAULTS, ...normalize(this.#options.settings ?? {}) }
+    settings.bind = peerName(address, gossiper.port)
+    this.#firstSeeds ??= [...gossiper.seeds]
+    const known = [...gossiper.seeds, ...gossiper.livePeers().slice(0, REMEMBERED_PEERS)]
+    // A data directory remembers the peers, and would insist on seeds at the program's next start.
+    settings.seed = settings.data_dir ? this.#firstSeeds : [...new Set(known)]
     const args = argumentsOf(settings, gossiper)
     const keyDirectory = await writeKey(gossiper.presharedKey)
     if (keyDirectory) args.push(`--key-file=${join(keyDirectory, 'key')}`)

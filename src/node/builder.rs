@@ -1,10 +1,10 @@
 //! Configuring and starting a node.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use crate::config::DetectorConfig;
 use crate::config::{Config, DEFAULT_PORT, Limits, resolve, with_port};
@@ -17,6 +17,7 @@ use crate::process;
 use crate::protocol::{Core, Output};
 use crate::runtime::transport::{Transport, UdpTransport};
 use crate::runtime::{OpenStorage, saver};
+use crate::seed_lookup::SeedLookup;
 use crate::value::IntoValue;
 
 /// Configures and starts a [`Node`].
@@ -188,6 +189,52 @@ impl Builder {
         self
     }
 
+    /// Adds a seed whose addresses come from `look_up`, which might ask a cloud's API or a service
+    /// registry. It works like a hostname with several addresses; see [`Builder::seeds`].
+    ///
+    /// Use the same `name` on all members, and another one in each cluster, because that is how
+    /// members that have lost touch recognize each other.
+    ///
+    /// ```no_run
+    /// use std::io;
+    ///
+    /// let node = grapevine::Node::builder()
+    ///     .bind("0.0.0.0:9000")
+    ///     .seed_lookup("shop-inventory", || {
+    ///         let inventory = std::fs::read_to_string("/etc/shop/hosts")?;
+    ///         inventory.lines().map(|line| line.parse().map_err(io::Error::other)).collect()
+    ///     })
+    ///     .start()?;
+    /// # Ok::<(), grapevine::Error>(())
+    /// ```
+    ///
+    /// A node may start a cluster if it finds its own address in the list, so return an error
+    /// rather than a partial list. If `look_up` fails, panics or finds nothing, the node tries
+    /// again, and says why in the log and in the error of [`Node::wait_joined`].
+    ///
+    /// `look_up` runs on a background thread, one call at a time. A call that hangs delays neither
+    /// gossip nor [`Node::stop`], but it does hold up the next call, so give it a timeout. After a
+    /// few quick calls at the start, it runs every 6 s while this node is joining or the list has
+    /// no live member, and about once a minute otherwise. A listed node therefore waits 6 s longer
+    /// than other seeds before it starts a cluster, to give a running one the time to find it.
+    ///
+    /// In a simulation, `look_up` takes no virtual time, apart from what the DNS faults add. It
+    /// can't use the simulation or its nodes.
+    #[must_use]
+    pub fn seed_lookup(
+        mut self,
+        name: &str,
+        look_up: impl Fn() -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
+    ) -> Self {
+        let lookup = SeedLookup::new(name, format!("the seed lookup {name:?}"), look_up);
+        if name.trim().is_empty() || self.config.seed_lookups.contains(&lookup) {
+            let problem = format!("{name:?} is empty or taken; give each lookup a name of its own");
+            return self.fail(Error::Config { setting: "seed_lookup", problem });
+        }
+        self.config.seed_lookups.push(lookup);
+        self
+    }
+
     /// Sets a directory in which the node saves the [shared keys](crate::SharedKeys) and up to 64
     /// of its peers. By default, the node writes nothing to disk.
     ///
@@ -197,7 +244,8 @@ impl Builder {
     ///
     /// Each node needs its own directory, which is created if necessary. The node fails to start
     /// with [`Error::DataDir`] if the directory is in use, holds another cluster's shared keys or
-    /// contains a damaged file, or if its cluster required encryption and the node doesn't.
+    /// contains a damaged file. It also fails if the previous run had seeds or required encryption,
+    /// and this one doesn't.
     ///
     /// Unless the node is bound to a loopback address, this needs a [`Builder::cluster`] name of
     /// your own, so that the directory can't carry its keys into another cluster.

@@ -16,6 +16,7 @@ use crate::protocol::logging::Subject;
 use crate::protocol::{LogLine, Output};
 use crate::runtime::Runtime;
 use crate::runtime::resolver::Lookups;
+use crate::seed_lookup::SeedLookup;
 use crate::sync::{self, MutexGuard};
 
 /// How long startup waits for DNS when the choice depends on it.
@@ -128,10 +129,12 @@ impl Chooser {
         port: u16,
         remembered: &[String],
     ) -> Result<Chooser, Error> {
+        let mut seeds = Seed::all(&config.seeds);
+        seeds.extend(config.seed_lookups.iter().map(|lookup| Seed::new(lookup.id.clone())));
         let mut chooser = Chooser {
             bound,
             interface: config.interface.clone(),
-            seeds: Seed::all(&config.seeds),
+            seeds,
             extra_seeds: Seed::all(remembered),
             candidates: addresses_of_host(bound)?,
             choice: Choice::Open,
@@ -140,7 +143,7 @@ impl Chooser {
         };
         chooser.choose();
         if selected(&chooser.candidates, config.interface.as_deref()).len() > 1 {
-            chooser.wait_for_hostnames();
+            chooser.wait_for_lookups(&config.seed_lookups);
         }
         let waiting_may_help =
             chooser.has_seeds() && config.interface.as_deref().is_none_or(may_get_an_address);
@@ -213,15 +216,15 @@ impl Chooser {
         has_remote_seed && routes_to(&anywhere, self.bound).is_empty()
     }
 
-    /// Resolves all hostnames in parallel, until a route to a seed is known or the time is up.
-    fn wait_for_hostnames(&mut self) {
+    /// Looks all seeds up in parallel, until a route to one is known or the time is up.
+    fn wait_for_lookups(&mut self, seed_lookups: &[SeedLookup]) {
         if self.choice.has_routes() {
             return;
         }
         let deadline = sync::now() + LOOKUP_WAIT;
         let mut lookups = Lookups::default();
         for seed in self.seeds.iter().filter(|seed| seed.is_hostname) {
-            lookups.start(&seed.name);
+            lookups.start(&seed.name, seed_lookups);
         }
         while !self.choice.has_routes()
             && let Some((name, addrs)) = lookups.next(deadline)
@@ -299,7 +302,7 @@ impl Choice {
 
 /// A seed and its last known addresses.
 struct Seed {
-    /// `HOST:PORT`.
+    /// `HOST:PORT`, or the ID of a lookup.
     name: String,
     /// Whether the addresses have to be looked up.
     is_hostname: bool,

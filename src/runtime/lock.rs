@@ -15,6 +15,7 @@ use crate::runtime::port::Port;
 use crate::runtime::send_errors::{self, SendErrors};
 use crate::runtime::subscription::Subscribers;
 use crate::runtime::transport::Transport;
+use crate::seed_lookup::SeedLookup;
 use crate::stats::Stats;
 use crate::sync::{self, AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering};
 
@@ -31,7 +32,8 @@ pub(crate) struct Runtime {
     /// The number of calls in `wait_until`. Without any, changes aren't counted.
     pub(super) waiters: AtomicU64,
     pub(super) port: Port,
-    /// The seed hostnames that are currently being resolved.
+    pub(super) seed_lookups: Vec<SeedLookup>,
+    /// The seeds that are currently being looked up.
     pub(super) resolving: Mutex<Vec<String>>,
     /// `None` if the node's address can never change. Locked before `core`.
     pub(super) chooser: Option<Mutex<Chooser>>,
@@ -149,6 +151,7 @@ impl Runtime {
         chooser: Option<Chooser>,
     ) -> Arc<Runtime> {
         Arc::new(Runtime {
+            seed_lookups: core.config().seed_lookups.clone(),
             resolving: Mutex::default(),
             chooser: chooser.map(Mutex::new),
             core: Mutex::new(core),

@@ -1,5 +1,5 @@
-//! Resolves seed hostnames. Each lookup runs on its own detached thread, so a lookup that hangs
-//! doesn't delay other seeds or shutdown.
+//! Looks seeds up, in DNS or through the application. Each lookup runs on its own detached thread,
+//! so a lookup that hangs doesn't delay other seeds or shutdown.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -9,9 +9,10 @@ use std::time::Instant;
 use crate::process;
 use crate::protocol::Output;
 use crate::runtime::{Runtime, STACK_BYTES};
+use crate::seed_lookup::{Found, SeedLookup};
 use crate::sync::{Condvar, Mutex, thread};
 
-/// A hostname with its addresses. There are none if the lookup failed.
+/// A seed with its addresses. There are none if the lookup failed.
 type Answer = (String, Vec<SocketAddr>);
 
 /// Lookups that run in parallel, before there is a node to take their results.
@@ -28,9 +29,9 @@ struct Answers {
 }
 
 impl Lookups {
-    pub(super) fn start(&mut self, name: &str) {
+    pub(super) fn start(&mut self, name: &str, lookups: &[SeedLookup]) {
         let answers = self.answers.clone();
-        let started = look_up(name, move |name, result| {
+        let started = look_up(name, lookups, SeedLookup::look_ahead, move |name, result| {
             answers.waiting.lock().push((name, result.unwrap_or_default()));
             answers.arrived.notify_one();
         });
@@ -53,25 +54,26 @@ impl Lookups {
 }
 
 impl Runtime {
-    /// Resolves a seed's hostname on a new thread, because lookups can be slow.
+    /// Looks a seed up on a new thread, because that can be slow.
     pub(super) fn resolve(self: &Arc<Self>, name: &str) {
         let mut resolving = self.resolving.lock();
         if resolving.iter().any(|other| other == name) {
             return;
         }
         let runtime = Arc::downgrade(self);
-        let started = look_up(name, move |name, result| {
-            if let Some(runtime) = runtime.upgrade().filter(|runtime| !runtime.is_stopped()) {
-                runtime.resolving.lock().retain(|other| *other != name);
-                runtime.resolved(&name, result.map_err(|error| error.to_string()));
-            }
-        });
+        let started =
+            look_up(name, &self.seed_lookups, SeedLookup::look_up, move |name, result| {
+                if let Some(runtime) = runtime.upgrade().filter(|runtime| !runtime.is_stopped()) {
+                    runtime.resolving.lock().retain(|other| *other != name);
+                    runtime.resolved(&name, result);
+                }
+            });
         if started.is_ok() {
             resolving.push(name.to_owned());
         }
     }
 
-    fn resolved(self: &Arc<Self>, name: &str, mut result: Result<Vec<SocketAddr>, String>) {
+    fn resolved(self: &Arc<Self>, name: &str, mut result: Found) {
         // If no address matches the socket's family, keep them all so that the send errors explain
         // the problem.
         if let Ok(addrs) = &mut result
@@ -87,17 +89,27 @@ impl Runtime {
     }
 }
 
-/// Resolves `HOST:PORT` on a new thread, and calls `done` there with the name and the result.
+/// Looks a seed up on a new thread, and calls `done` there with the name and the result. If it is
+/// one of the application's `lookups`, that is passed to `call`.
 fn look_up(
     name: &str,
-    done: impl FnOnce(String, io::Result<Vec<SocketAddr>>) + Send + 'static,
+    lookups: &[SeedLookup],
+    call: fn(&SeedLookup) -> Found,
+    done: impl FnOnce(String, Found) + Send + 'static,
 ) -> io::Result<()> {
+    let lookup = lookups.iter().find(|lookup| lookup.id == name).cloned();
+    let mut thread = thread::Builder::new().name("grapevine-resolver".to_owned());
+    // The application's code gets a stack of the usual size.
+    if lookup.is_none() {
+        thread = thread.stack_size(STACK_BYTES);
+    }
     let name = name.to_owned();
-    let resolve = move || {
-        let result = name.to_socket_addrs().map(Iterator::collect);
+    process::spawn(thread, move || {
+        let result = match lookup {
+            Some(lookup) => call(&lookup),
+            None => name.to_socket_addrs().map(Iterator::collect).map_err(|it| it.to_string()),
+        };
         done(name, result);
-    };
-    let thread = thread::Builder::new().name("grapevine-resolver".to_owned());
-    process::spawn(thread.stack_size(STACK_BYTES), resolve)?;
+    })?;
     Ok(())
 }

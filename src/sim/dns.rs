@@ -7,11 +7,13 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use crate::instant::Instant;
+use crate::seed_lookup::{Found, SeedLookup};
 
 /// Answers are never older than this, so the history of a hostname is bounded.
 const MAX_STALENESS: Duration = Duration::from_secs(3_600);
 
-/// Faults to inject into DNS lookups. Defaults to [`DnsFaults::NONE`].
+/// Faults to inject into DNS lookups. All but the staleness apply to
+/// [seed lookups](crate::Builder::seed_lookup) too. Defaults to [`DnsFaults::NONE`].
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct DnsFaults {
@@ -81,6 +83,11 @@ impl Dns {
         changes.push((now, ips));
     }
 
+    /// Whether a seed is `HOST:PORT`, with a hostname that has been set.
+    pub(super) fn has_hostname(&self, seed: &str) -> bool {
+        seed.rsplit_once(':').is_some_and(|(hostname, _)| self.history.contains_key(hostname))
+    }
+
     /// The addresses that a seed, written as `HOST:PORT`, resolved to at a given time.
     pub(super) fn addresses(&self, time: Instant, seed: &str) -> Vec<SocketAddr> {
         if let Ok(addr) = seed.parse() {
@@ -93,22 +100,26 @@ impl Dns {
         ips.iter().map(|ip| SocketAddr::new(*ip, port)).collect()
     }
 
-    /// Answers a lookup, subject to the faults.
+    /// Answers a lookup, subject to the faults. The seed may be one of the application's `lookups`.
     pub(super) fn look_up(
         &self,
         now: Instant,
         seed: &str,
+        lookups: &[SeedLookup],
         rng: &mut Rng,
-    ) -> Result<Vec<SocketAddr>, &'static str> {
+    ) -> Found {
         if rng.f64() < self.faults.failure {
-            return Err("temporary failure in name resolution");
+            return Err("temporary failure in name resolution".to_owned());
         }
-        let mut addrs = self.addresses(now - self.faults.staleness.min(MAX_STALENESS), seed);
+        let mut addrs = match lookups.iter().find(|lookup| lookup.id == seed) {
+            Some(lookup) => lookup.look_up()?,
+            None => self.addresses(now - self.faults.staleness.min(MAX_STALENESS), seed),
+        };
         if let Some(most) = self.faults.max_addresses {
             rng.shuffle(&mut addrs);
             addrs.truncate(most);
         }
-        if addrs.is_empty() { Err("unknown hostname") } else { Ok(addrs) }
+        if addrs.is_empty() { Err("unknown hostname".to_owned()) } else { Ok(addrs) }
     }
 }
 
@@ -132,8 +143,8 @@ mod tests {
         dns.set(at(10), "db", vec![ip(1)]);
         dns.set(at(9_000), "db", vec![ip(2)]);
         dns.faults.staleness = Duration::from_secs(30);
-        let answer = |seconds| dns.look_up(at(seconds), "db:7", &mut Rng::with_seed(1));
-        assert_eq!(answer(20), Err("unknown hostname"));
+        let answer = |seconds| dns.look_up(at(seconds), "db:7", &[], &mut Rng::with_seed(1));
+        assert_eq!(answer(20), Err("unknown hostname".to_owned()));
         assert_eq!(answer(9_029), Ok(vec![SocketAddr::new(ip(1), 7)]));
         assert_eq!(answer(9_030), Ok(vec![SocketAddr::new(ip(2), 7)]));
     }
@@ -146,7 +157,7 @@ mod tests {
         let mut rng = Rng::with_seed(1);
         let mut seen = BTreeSet::new();
         for _ in 0..50 {
-            let answer = dns.look_up(at(1), "db:7", &mut rng).unwrap();
+            let answer = dns.look_up(at(1), "db:7", &[], &mut rng).unwrap();
             assert_eq!(answer.len(), 3);
             seen.extend(answer);
         }

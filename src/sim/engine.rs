@@ -374,10 +374,10 @@ impl Engine {
             let (_, seed) = host.lookups.remove(index);
             let draws = Draws::new(self.seed, [host.number, self.now.as_micros()]);
             let mut rng = draws.rng(Purpose::Lookup);
-            let answer = self.dns.look_up(self.now, &seed, &mut rng);
+            let answer = self.dns.look_up(self.now, &seed, &host.config.seed_lookups, &mut rng);
             self.count_lookup(&seed, answer.as_deref().unwrap_or_default());
             self.trace.line(self.now, at, format_args!("lookup of {seed}: {answer:?}"));
-            let answer = answer.as_deref().map_err(|problem| *problem);
+            let answer = answer.as_deref().map_err(String::as_str);
             self.call(at, Cause::Call, |core, now, out| {
                 core.seed_resolved(now, &seed, answer, out)
             });
@@ -390,6 +390,10 @@ impl Engine {
         statistics.lookups += 1;
         if !self.dns.faults.delay.is_zero() {
             statistics.slow_lookups += 1;
+        }
+        // Only the application knows the right answer to one of its own lookups.
+        if !self.dns.has_hostname(seed) {
+            return;
         }
         if answer.iter().any(|addr| !current.contains(addr)) {
             statistics.stale_lookups += 1;

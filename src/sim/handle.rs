@@ -57,6 +57,11 @@ impl Sim {
     #[doc(hidden)]
     pub fn engine(&self) -> impl DerefMut<Target = Engine> + '_ {
         self.check_thread();
+        assert!(
+            !self.engine.is_locked() || thread::panicking(),
+            "the simulation is in the middle of a step, so a seed lookup can't use it or its nodes; \
+             share the addresses with the lookup through a mutex instead"
+        );
         self.engine.lock()
     }
 

@@ -17,6 +17,7 @@ mod faults;
 mod handles;
 mod health;
 mod harness;
+mod lookups;
 mod maps;
 mod memory_network;
 mod discovery;

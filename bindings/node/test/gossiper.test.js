@@ -321,6 +321,17 @@ test('handleNewPeers joins, and rounds and heartbeats are reported on request', 
   assert.deepEqual(seed.seen.update, [])
 })
 
+test('a first member with a data directory needs no seeds after its agent has crashed', async (t) => {
+  const { program, read, kill } = observedProgram()
+  const settings = { data_dir: join(folder(), 'data') }
+  const [first] = await cluster(t, { program, settings }, {})
+  const crashed = read('pid')
+  kill()
+  await until('the agent is back', () => read('pid').trim() && read('pid') !== crashed)
+  await until('it has its arguments', () => read('args').includes(`:${first.port}`))
+  assert.doesNotMatch(read('args'), /--seed/)
+})
+
 for (const ending of [
   'gossiper.stop()',
   'process.exit()',

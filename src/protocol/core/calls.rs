@@ -95,7 +95,7 @@ impl Core {
         Some(format!("it is out of touch with {peer} (if that is gone for good, `forget` it)"))
     }
 
-    /// Handles the result of looking up a hostname from [`Output::resolve`].
+    /// Handles the result of looking up a seed from [`Output::resolve`].
     pub fn seed_resolved(
         &mut self,
         now: Instant,

@@ -144,7 +144,7 @@ impl Core {
             core.cx.members.set_name(me, Name::from(&*name));
             core.set_any(now, NAME_KEY, Value::encode(&name)?, None, &mut Output::new())?;
         }
-        if core.config().seeds.is_empty() && !core.has_joined(None) {
+        if !core.config().has_seeds() && !core.has_joined(None) {
             core.set_any(now, SEED_KEY, Value::encode(&true)?, None, &mut Output::new())?;
         }
         for (key, value) in core.cx.config.initial.clone() {

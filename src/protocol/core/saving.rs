@@ -9,7 +9,9 @@ use crate::protocol::core::Core;
 use crate::protocol::join::SavedTable;
 use crate::protocol::logging::log_at;
 use crate::protocol::replication::shared::{self, Downtime};
-use crate::protocol::saving::{ENCRYPTION_REQUIRED, LostFiles, PEERS, Save, Saved, Saver, damaged};
+use crate::protocol::saving::{
+    ENCRYPTION_REQUIRED, HAD_SEEDS, LostFiles, PEERS, Save, Saved, Saver, damaged,
+};
 
 impl Core {
     /// Loads what the previous run has saved, if this node has a data directory. Call this before
@@ -29,6 +31,18 @@ impl Core {
                     "its cluster required encryption, but this node would not, so anyone \
                      could read and change the shared keys; set `key_file` to a file that says \
                      `encryption require`, or delete the file `{PEERS}` to run without encryption"
+                )));
+            }
+            peers = rest;
+        }
+        if let Some(rest) = peers.strip_prefix(HAD_SEEDS) {
+            // Its old peers only answer a node with the same seeds, and this may be a copy anyway.
+            if !self.cx.config.has_seeds() {
+                return Err(unusable(format!(
+                    "its last run had seeds, but this node has none, so it would start a second \
+                     cluster with old shared keys; give it the same `seed` again to rejoin, or set \
+                     `seed` to its own address, {}, to start a new cluster from this directory",
+                    self.me()
                 )));
             }
             peers = rest;
@@ -98,6 +112,9 @@ impl Core {
         }
         let cx = &self.cx;
         let mut peers = self.joiner.remembered(&cx.members)?;
+        if cx.config.has_seeds() {
+            peers.insert_str(0, HAD_SEEDS);
+        }
         if !cx.seal.takes_plain() {
             peers.insert_str(0, ENCRYPTION_REQUIRED);
         }

@@ -32,7 +32,7 @@ impl BorrowedSeeds {
     /// Asks a peer for a seed. After a restart, this node is found rather than joined, so nobody
     /// has lent it one.
     pub(super) fn ask_if_needed(&self, cx: &mut Context, contacts: &mut Contacts) {
-        let is_needed = cx.config.seeds.is_empty() && !self.has_answer;
+        let is_needed = !cx.config.has_seeds() && !self.has_answer;
         if is_needed && let Some(&peer) = cx.members.alive().last() {
             contacts.try_old_address(cx, peer.socket_addr());
         }

@@ -45,11 +45,8 @@ impl FirstContact {
 }
 
 impl Contacts {
-    pub(super) fn new(seeds: &[String]) -> Contacts {
-        Contacts {
-            seeds: seeds.iter().map(|seed| seed_hash(seed)).collect(),
-            pending: VecDeque::new(),
-        }
+    pub(super) fn new<'a>(seeds: impl Iterator<Item = &'a str>) -> Contacts {
+        Contacts { seeds: seeds.map(seed_hash).collect(), pending: VecDeque::new() }
     }
 
     pub(super) fn first_seed(&self) -> Option<u32> {

@@ -5,6 +5,7 @@
 
 mod contacts;
 mod remembered;
+mod pacing;
 mod seed;
 mod progress;
 mod borrowed_seeds;
@@ -14,7 +15,6 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::config::seed_with_port;
 use crate::event::Event;
 use crate::instant::Instant;
 use crate::member::{MemberState, ParsePeerAddrError, PeerAddr};
@@ -42,6 +42,7 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(5);
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A contact that comes back later than this is a replay.
 const MAX_ECHO_DELAY: Duration = Duration::from_millis(50);
+
 /// Identifies a join that the application has asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct JoinId(u64);
@@ -90,9 +91,8 @@ pub(super) struct Joiner {
 
 impl Joiner {
     pub(super) fn new(cx: &mut Context) -> Joiner {
-        let seeds: Vec<String> =
-            cx.config.seeds.iter().flat_map(|seed| seed_with_port(seed)).collect();
-        let contacts = Contacts::new(&seeds);
+        let seeds = Seed::all(&cx.config);
+        let contacts = Contacts::new(seeds.iter().map(Seed::name));
         let initial = Join::new(cx.now, &cx.members, cx.config.interval, seeds);
         let mut joiner = Joiner {
             initial,
@@ -134,6 +134,7 @@ impl Joiner {
     pub(super) fn begin(&mut self, cx: &mut Context, seeds: Vec<String>) -> JoinId {
         self.requests_so_far += 1;
         let id = JoinId(self.requests_so_far);
+        let seeds = seeds.into_iter().map(Seed::new).collect();
         let mut join = Join::new(cx.now, &cx.members, cx.config.interval, seeds);
         join.attempt(cx, &mut self.contacts);
         self.requests.push(Request { id, join });
@@ -272,7 +273,7 @@ impl Joiner {
         }
     }
 
-    /// Handles the result of looking up a hostname.
+    /// Handles the result of looking up a seed.
     pub(super) fn resolved(
         &mut self,
         cx: &mut Context,
@@ -501,6 +502,7 @@ impl Joiner {
             self.strangers = Vec::new();
             if !self.has_met_ready_peer {
                 cx.notify(Notice::StartedCluster);
+                self.warn_of_load_balancer(cx);
             }
             if self.has_recalled_peers && cx.members.is_empty() {
                 log_at!(
@@ -639,17 +641,50 @@ impl Joiner {
         }
     }
 
-    /// Logs that this node hasn't found its cluster since the start, with the likely causes.
+    /// A node can't tell a load balancer from NAT, so it starts a cluster in either case.
+    fn warn_of_load_balancer(&self, cx: &mut Context) {
+        if let Some(alias) = self.initial.alias(cx.me()) {
+            log_at!(
+                cx.out,
+                Warn,
+                Join,
+                "the seed {alias} led back to this node, which advertises {}; if that seed is a \
+                 load balancer, a cluster may already be running behind it, so list the members' \
+                 own addresses instead",
+                cx.me()
+            );
+        }
+    }
+
+    /// Logs that this node hasn't found its cluster since the start, with the likely causes, or
+    /// that it would have trouble finding it again.
     fn warn(&mut self, cx: &mut Context) {
-        // The first node of a cluster may have only itself as a seed.
-        let has_other_seeds = self.has_other_seeds(cx.me());
-        let is_late = cx.now - self.started() >= SEED_TIMEOUT;
+        if cx.now - self.started() < SEED_TIMEOUT {
+            return;
+        }
+        let seeds = &self.initial.seeds;
         let is_searching = cx.members.is_empty() || self.initial.is_searching();
-        let is_stuck = is_searching && has_other_seeds && is_late;
-        if is_stuck && self.warnings.allows_once_a_minute(cx.now) {
-            let problem =
-                if cx.members.is_empty() { "no seed has answered" } else { "still joining" };
-            log_at!(cx.out, Warn, Join, "{problem}: {}; will retry", self.report(cx, None));
+        // The first node of a cluster may have only itself as a seed.
+        if is_searching && self.has_other_seeds(cx.me()) {
+            if self.warnings.allows_once_a_minute(cx.now) {
+                let has_answer = !cx.members.is_empty() || seeds.iter().any(Seed::has_answered);
+                let problem = if has_answer { "still joining" } else { "no seed has answered" };
+                log_at!(cx.out, Warn, Join, "{problem}: {}; will retry", self.report(cx, None));
+            }
+            return;
+        }
+        // A hostname often stops resolving for a moment while its host is replaced.
+        let mut lookups = seeds.iter().filter(|seed| seed.is_paced());
+        if let Some(problem) = lookups.find_map(|seed| seed.lookup_problem(cx.now))
+            && self.warnings.allows_once_a_minute(cx.now)
+        {
+            log_at!(
+                cx.out,
+                Warn,
+                Join,
+                "{problem}; until that is fixed, this node can't find new seeds, and may be \
+                 unable to join after a restart; will retry"
+            );
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::join::contacts::Contacts;
+use crate::protocol::join::pacing::REUSE_WHILE_NEEDED;
 use crate::protocol::join::seed::{Answer, Seed};
 use crate::protocol::logging::{debug, is_on};
 use crate::protocol::membership;
@@ -47,9 +48,9 @@ pub(super) struct Join {
     fan_out: usize,
     /// When the wait began for a running cluster to answer, or to find this node.
     waiting_since: Instant,
-    /// Whether a seed has led to this node. It stays set, because DNS may leave out a different
-    /// address each time.
-    is_seed: bool,
+    /// The address at which a seed has led to this node. It stays set, because DNS may leave out a
+    /// different address each time.
+    listed_as: Option<PeerAddr>,
     /// Whether this node had no peers when the join began. Everyone that it finds was there first.
     is_newcomer: bool,
     /// Whether this node has taken a higher generation, so that another member keeps its name.
@@ -75,15 +76,15 @@ enum Phase {
 }
 
 impl Join {
-    /// Begins a join through these seeds, which are `HOST:PORT`.
+    /// Begins a join through these seeds.
     pub(super) fn new(
         now: Instant,
         members: &Members,
         interval: Duration,
-        seeds: Vec<String>,
+        seeds: Vec<Seed>,
     ) -> Join {
         Join {
-            seeds: seeds.into_iter().map(Seed::new).collect(),
+            seeds,
             interval,
             phase: Phase::Searching,
             known: Vec::new(),
@@ -93,7 +94,7 @@ impl Join {
             backoff: FIRST_BACKOFF.min(interval / 2),
             fan_out: FIRST_FAN_OUT,
             waiting_since: now,
-            is_seed: false,
+            listed_as: None,
             is_newcomer: members.alive().is_empty(),
             has_yielded: false,
         }
@@ -119,7 +120,12 @@ impl Join {
 
     /// Whether other nodes are meant to come to this one. A node without seeds is its own seed.
     pub(super) fn is_seed(&self) -> bool {
-        self.is_seed || self.seeds.is_empty()
+        self.listed_as.is_some() || self.seeds.is_empty()
+    }
+
+    /// The address that makes this node a seed, if it could also lead to other hosts.
+    pub(super) fn alias(&self, me: PeerAddr) -> Option<PeerAddr> {
+        self.listed_as.filter(|addr| *addr != me && !addr.socket_addr().ip().is_loopback())
     }
 
     pub(super) fn began(&self) -> Instant {
@@ -141,7 +147,7 @@ impl Join {
     /// Restarts the wait for the seeds, because they haven't had a chance to answer.
     pub(super) fn wait_again(&mut self, now: Instant) {
         self.waiting_since = now;
-        self.is_seed = false;
+        self.listed_as = None;
     }
 
     /// How long a running cluster needs to answer, or to notice that its seed is gone and look for
@@ -154,6 +160,14 @@ impl Join {
         self.timeout() * LONG_TIMEOUT_FACTOR
     }
 
+    /// When a running cluster should have found this node. Its members may go by an earlier result
+    /// of a paced lookup for a while.
+    fn deadline(&self) -> Instant {
+        let is_paced = self.seeds.iter().any(Seed::is_paced);
+        let reuse = if is_paced { REUSE_WHILE_NEEDED } else { Duration::ZERO };
+        self.waiting_since + self.timeout() + reuse
+    }
+
     /// Whether a running cluster has had time to answer, or to find this node as its seed.
     pub(super) fn has_waited(&self, now: Instant, me: PeerAddr) -> bool {
         self.waited(now, me) >= Waited::Enough
@@ -164,7 +178,7 @@ impl Join {
         let has_tried_all = || !self.seeds.iter().any(|seed| seed.is_untried(me));
         if now >= self.waiting_since + self.long_timeout() {
             Waited::Long
-        } else if now >= self.waiting_since + self.timeout() && has_tried_all() {
+        } else if now >= self.deadline() && has_tried_all() {
             Waited::Enough
         } else {
             Waited::Briefly
@@ -197,7 +211,7 @@ impl Join {
         let is_searching = self.is_searching();
         for seed in self.seeds.iter_mut().filter(|seed| seed.name() == name) {
             let had_addresses = seed.addresses().next().is_some();
-            let was_seed = self.is_seed || seed.includes(cx.me());
+            let was_seed = self.listed_as.is_some() || seed.includes(cx.me());
             seed.resolved(cx, result);
             // Other new addresses don't restart the wait. If DNS returned a few at a time, the wait
             // would never end.
@@ -242,8 +256,8 @@ impl Join {
         self.fan_out = (fan_out * 2).min(MAX_FAN_OUT);
         for seed in &mut self.seeds {
             seed.contact(cx, contacts, fan_out, Members::is_alive);
-            if seed.is_hostname() {
-                seed.look_up(&mut cx.out);
+            if seed.needs_lookup(cx.now, REUSE_WHILE_NEEDED) {
+                seed.look_up(cx);
             }
         }
         // A probe is answered with a heartbeat, which contains the fingerprint.
@@ -292,7 +306,7 @@ impl Join {
 
     fn schedule_attempt(&mut self, now: Instant) {
         self.next_attempt = now + self.backoff;
-        let deadline = self.waiting_since + self.timeout();
+        let deadline = self.deadline();
         if now < deadline {
             self.next_attempt = self.next_attempt.min(deadline);
         }
@@ -335,8 +349,10 @@ impl Join {
         if self.is_done() {
             return;
         }
-        if self.seeds.iter().any(|seed| seed.includes(cx.me())) {
-            self.is_seed = true;
+        for addr in self.seeds.iter().filter_map(|seed| seed.own_address(cx.me())) {
+            if self.listed_as != Some(cx.me()) {
+                self.listed_as = Some(addr);
+            }
         }
         self.advance_phase(&cx.members, is_fetching);
         // A newcomer yields its name once when it first sees the conflict, before peers hand the
@@ -384,8 +400,7 @@ impl Join {
 
     /// Describes what happened with each seed, and what is still missing.
     pub(super) fn report(&self, cx: &Context) -> Vec<String> {
-        let mut parts: Vec<String> =
-            self.seeds.iter().map(|seed| seed.report(cx.me(), cx.is_provisional())).collect();
+        let mut parts: Vec<String> = self.seeds.iter().map(|seed| seed.report(cx)).collect();
         if cx.is_provisional() {
             let advice = "wait for the network and DNS, or set `interface` or `advertise`";
             parts.push(format!("this node only has a provisional address ({advice})"));

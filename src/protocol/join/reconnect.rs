@@ -11,6 +11,7 @@ use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::join::borrowed_seeds::BorrowedSeeds;
 use crate::protocol::join::contacts::{Contacts, as_seed, is_own_seed};
+use crate::protocol::join::pacing::{REUSE_WHILE_NEEDED, ROUTINE_REUSE};
 use crate::protocol::join::remembered::Remembered;
 use crate::protocol::join::seed::Seed;
 use crate::protocol::state::Members;
@@ -56,9 +57,9 @@ impl Reconnect {
         self.lost_peer = failed.or(self.lost_peer).filter(|_| members.alive().is_empty());
     }
 
-    /// Contacts the seeds that are [lost](Reconnect::is_lost), and occasionally the other seeds too. A
-    /// lost seed may restart at any moment, and would start a second cluster unless this one finds
-    /// it first.
+    /// Contacts the seeds that are [lost](Reconnect::is_lost), and occasionally the other seeds too.
+    /// A lost seed may restart at any moment, and would start a second cluster unless this one
+    /// finds it first.
     pub(super) fn look_for_seeds(
         &mut self,
         cx: &mut Context,
@@ -87,10 +88,14 @@ impl Reconnect {
         cx.rng.shuffle(&mut due);
         due.truncate(MAX_LOST_SEEDS);
         for index in due {
-            if seeds[index].is_hostname() {
-                self.look_up_seed(cx, contacts, &mut seeds[index]);
-            } else {
-                self.contact_seed(cx, contacts, &mut seeds[index]);
+            let seed = &mut seeds[index];
+            let is_lost = self.is_lost(seed, &cx.members);
+            let longest_reuse = if is_lost { REUSE_WHILE_NEEDED } else { ROUTINE_REUSE };
+            if seed.needs_lookup(cx.now, longest_reuse) {
+                self.look_up_seed(cx, contacts, seed);
+            } else if is_lost || !seed.is_paced() {
+                // A routine check can wait for a fresh result.
+                self.contact_seed(cx, contacts, seed);
             }
         }
         borrowed_seeds.ask_if_needed(cx, contacts);
@@ -128,12 +133,11 @@ impl Reconnect {
         true
     }
 
-    /// Requests a hostname lookup. Only a fresh result is safe to use, because an old address may
-    /// belong to another cluster by now. If DNS isn't answering, or returns more addresses than can
-    /// be contacted in one go, this node also looks for a member that it used to know at one of
-    /// them.
+    /// Requests a lookup. Only a fresh result is safe to use, because an old address may belong to
+    /// another cluster by now. If the lookups fail, or return more addresses than can be contacted
+    /// in one go, this node also looks for a member that it used to know at one of them.
     fn look_up_seed(&self, cx: &mut Context, contacts: &mut Contacts, seed: &mut Seed) {
-        let was_answered = seed.look_up(&mut cx.out);
+        let was_answered = seed.look_up(cx);
         let mut known: Vec<PeerAddr> = seed.addresses().collect();
         if was_answered && known.len() <= CONTACTS_PER_SEED {
             return;

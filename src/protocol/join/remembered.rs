@@ -131,8 +131,7 @@ impl Remembered {
 
     /// Contacts the next `count` peers that aren't alive.
     pub(super) fn contact(&mut self, cx: &mut Context, contacts: &mut Contacts, count: usize) {
-        let loan =
-            self.loan.filter(|it| cx.config.seeds.is_empty() && it.borrower == as_seed(cx.me()));
+        let loan = self.loan.filter(|it| !cx.config.has_seeds() && it.borrower == as_seed(cx.me()));
         let mut left = count;
         for _ in 0..self.peers.len() {
             if left == 0 {

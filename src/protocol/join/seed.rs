@@ -6,11 +6,14 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use crate::config::{Config, seed_with_port};
+use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
-use crate::protocol::context::output::Output;
 use crate::protocol::join::contacts::{ANYONE, Contacts};
+use crate::protocol::join::pacing::Pacing;
 use crate::protocol::logging::{debug, is_on};
 use crate::protocol::state::Members;
 use crate::protocol::wire::seed_hash;
@@ -52,8 +55,12 @@ impl fmt::Display for Answer {
 
 #[derive(Debug)]
 pub(super) struct Seed {
-    /// `HOST:PORT`.
+    /// `HOST:PORT`, or the ID of a lookup.
     name: String,
+    /// What messages call it.
+    label: String,
+    /// `None` unless the application looks it up.
+    pacing: Option<Pacing>,
     lookup: Lookup,
     /// Whether a lookup has succeeded since one was last requested.
     is_answered: bool,
@@ -80,11 +87,28 @@ struct Address {
 }
 
 impl Seed {
+    /// A node's configured seeds.
+    pub(super) fn all(config: &Config) -> Vec<Seed> {
+        let mut seeds: Vec<Seed> =
+            config.seeds.iter().flat_map(|seed| seed_with_port(seed)).map(Seed::new).collect();
+        for lookup in &config.seed_lookups {
+            let label = lookup.label.clone();
+            seeds.push(Seed {
+                label,
+                pacing: Some(Pacing::default()),
+                ..Seed::new(lookup.id.clone())
+            });
+        }
+        seeds
+    }
+
     pub(super) fn new(name: String) -> Seed {
         let addr = name.parse().ok();
         let lookup = if addr.is_some() { Lookup::NotNeeded } else { Lookup::Outstanding };
         Seed {
+            label: format!("seed {name}"),
             name,
+            pacing: None,
             lookup,
             is_answered: true,
             addresses: addr.into_iter().map(Address::new).collect(),
@@ -95,8 +119,16 @@ impl Seed {
         &self.name
     }
 
-    pub(super) fn is_hostname(&self) -> bool {
-        self.lookup != Lookup::NotNeeded
+    pub(super) fn is_paced(&self) -> bool {
+        self.pacing.is_some()
+    }
+
+    /// Whether the addresses have to be looked up before they are used again.
+    pub(super) fn needs_lookup(&self, now: Instant, longest_reuse: Duration) -> bool {
+        match &self.pacing {
+            Some(pacing) => pacing.is_due(now, longest_reuse),
+            None => self.lookup != Lookup::NotNeeded,
+        }
     }
 
     /// The addresses from the last successful lookup.
@@ -118,6 +150,12 @@ impl Seed {
         self.addresses.iter().any(|address| address.is_own(me))
     }
 
+    /// The address at which the seed leads to this node, preferably the advertised one.
+    pub(super) fn own_address(&self, me: PeerAddr) -> Option<PeerAddr> {
+        let own = self.addresses.iter().filter(|address| address.is_own(me));
+        own.map(|address| PeerAddr::from(address.addr)).min_by_key(|addr| *addr != me)
+    }
+
     /// Whether the seed leads to this node and to no other. A host's name often has a loopback
     /// address too, or one in each family.
     pub(super) fn is_only(&self, me: PeerAddr) -> bool {
@@ -136,13 +174,20 @@ impl Seed {
         self.lookup == Lookup::Outstanding || self.addresses.iter().any(is_untried)
     }
 
+    pub(super) fn has_answered(&self) -> bool {
+        self.addresses.iter().any(|address| matches!(address.answer, Answer::Member(_)))
+    }
+
     pub(super) fn has_silent_address(&self) -> bool {
         self.addresses.iter().any(|address| address.answer == Answer::Pending)
     }
 
     /// Requests a lookup. Returns whether the previous one succeeded.
-    pub(super) fn look_up(&mut self, out: &mut Output) -> bool {
-        out.resolve.push(self.name.clone());
+    pub(super) fn look_up(&mut self, cx: &mut Context) -> bool {
+        cx.out.resolve.push(self.name.clone());
+        if let Some(pacing) = &mut self.pacing {
+            pacing.requested(cx.now);
+        }
         let was_answered = self.is_answered;
         self.is_answered = false;
         was_answered
@@ -151,12 +196,15 @@ impl Seed {
     /// Handles the result of a lookup. New addresses go to the front of the line. If the lookup
     /// failed, the old addresses are kept.
     pub(super) fn resolved(&mut self, cx: &mut Context, result: Result<&[SocketAddr], &str>) {
+        if let Some(pacing) = &mut self.pacing {
+            pacing.finished(cx.now);
+        }
         let mut addrs = match result {
             Ok(addrs) => addrs.to_vec(),
             Err(problem) => {
                 let failed = Lookup::Failed(problem.to_owned());
                 if self.lookup != failed {
-                    debug!(cx, Join, "seed {} does not resolve ({problem})", self.name);
+                    debug!(cx, Join, "{}", self.failure(problem));
                 }
                 self.lookup = failed;
                 return;
@@ -164,7 +212,7 @@ impl Seed {
         };
         if is_on!(cx.out, Debug, Join) && !self.has_resolved_to(&addrs) {
             let shown = &addrs[..addrs.len().min(REPORTED)];
-            debug!(cx, Join, "seed {} resolves to {shown:?} ({} in all)", self.name, addrs.len());
+            debug!(cx, Join, "{} resolves to {shown:?} ({} in all)", self.label, addrs.len());
         }
         self.lookup = Lookup::Succeeded;
         self.is_answered = true;
@@ -226,9 +274,25 @@ impl Seed {
         }
     }
 
-    /// Describes what happened at each address. `is_provisional` tells whether `me` is a
-    /// placeholder.
-    pub(super) fn report(&self, me: PeerAddr, is_provisional: bool) -> String {
+    /// Says why the seed's addresses are missing or out of date, if they are.
+    pub(super) fn lookup_problem(&self, now: Instant) -> Option<String> {
+        if let Some(waited) = self.pacing.as_ref().and_then(|pacing| pacing.overdue(now)) {
+            return Some(format!("{} has been running for {} s", self.label, waited.as_secs()));
+        }
+        let Lookup::Failed(problem) = &self.lookup else { return None };
+        Some(self.failure(problem))
+    }
+
+    fn failure(&self, problem: &str) -> String {
+        let verdict = if self.is_paced() { "has failed" } else { "does not resolve" };
+        format!("{} {verdict} ({problem})", self.label)
+    }
+
+    /// Describes what happened at each address.
+    pub(super) fn report(&self, cx: &Context) -> String {
+        if let Some(problem) = self.lookup_problem(cx.now) {
+            return problem;
+        }
         // Silent addresses are the least informative, so they come last.
         let (silent, mut addresses): (Vec<&Address>, Vec<&Address>) =
             self.addresses.iter().partition(|address| address.answer == Answer::Pending);
@@ -236,17 +300,16 @@ impl Seed {
         let mut parts: Vec<String> = addresses
             .iter()
             .take(REPORTED)
-            .map(|address| address.report(me, is_provisional))
+            .map(|address| address.report(cx.me(), cx.is_provisional()))
             .collect();
         if addresses.len() > REPORTED {
             parts.push(format!("{} more", addresses.len() - REPORTED));
         }
-        let name = &self.name;
         match &self.lookup {
             Lookup::NotNeeded => format!("seed {}", parts.join(", ")),
-            Lookup::Outstanding => format!("seed {name} is not resolved yet"),
-            Lookup::Succeeded => format!("seed {name}: {}", parts.join(", ")),
-            Lookup::Failed(problem) => format!("seed {name} does not resolve ({problem})"),
+            Lookup::Outstanding if self.is_paced() => format!("{} is still running", self.label),
+            Lookup::Outstanding => format!("{} is not resolved yet", self.label),
+            _ => format!("{}: {}", self.label, parts.join(", ")),
         }
     }
 }
@@ -271,12 +334,17 @@ impl Address {
         }
     }
 
+    /// `is_provisional` tells whether `me` is a placeholder.
     fn report(&self, me: PeerAddr, is_provisional: bool) -> String {
         let is_on_loopback = me.socket_addr().ip().is_loopback() && !is_provisional;
         let outcome: &dyn fmt::Display = match &self.answer {
             _ if self.is_own(me) => &"is this node itself",
             Answer::Member(peer) if *peer == self.addr.into() => &"has answered",
-            Answer::Echo | Answer::Member(_) | Answer::OtherCluster(_) => &self.answer,
+            Answer::Member(peer) => &format!(
+                "has answered, but advertises {peer} (if that address can't be reached from here, \
+                 set `interface` or `advertise` on that seed)"
+            ),
+            Answer::Echo | Answer::OtherCluster(_) => &self.answer,
             _ if is_on_loopback && !self.addr.ip().is_loopback() => {
                 &"cannot reach this node's loopback address (set `bind` to 0.0.0.0)"
             }

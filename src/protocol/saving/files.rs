@@ -12,6 +12,8 @@ pub(crate) const TABLE: &str = "shared-keys";
 
 /// The first line of the peers file if the node required encryption.
 pub(crate) const ENCRYPTION_REQUIRED: &str = "encryption require\n";
+/// The next line, if the node had seeds.
+pub(crate) const HAD_SEEDS: &str = "had seeds\n";
 
 /// The problem with a directory that is locked.
 pub(crate) const IN_USE: &str =

@@ -29,7 +29,8 @@ use crate::value::Key;
 
 use files::Files;
 pub(crate) use files::{
-    Disk, Durability, ENCRYPTION_REQUIRED, IN_USE, LostFiles, PEERS, Saved, TABLE, damaged, explain,
+    Disk, Durability, ENCRYPTION_REQUIRED, HAD_SEEDS, IN_USE, LostFiles, PEERS, Saved, TABLE,
+    damaged, explain,
 };
 use log::Frame;
 

@@ -10,7 +10,8 @@ use std::{env, fs, thread};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, all_alive, make_pipe, run, skip_without, until};
+use crate::harness::agent::{agent_command, free_address};
+use crate::harness::{Agent, Process, all_alive, make_pipe, run, skip_without, until};
 
 #[test]
 fn restart_finds_the_cluster_although_the_seed_is_gone() {
@@ -30,7 +31,12 @@ fn restart_finds_the_cluster_although_the_seed_is_gone() {
     all_alive(&[&first, &second]);
     first.crash();
     second.crash();
-    start(folder.path()).logs("the shared keys may be out of date");
+    let bind = free_address();
+    let options = [&option(folder.path())[..], &["--bind", &bind]].concat();
+    let error = Process::start(&mut agent_command(&options)).end().failed();
+    assert!(error.contains(&format!("or set `seed` to its own address, {bind},")), "{error}");
+    let founder = Agent::start(&[&options[..], &["--seed", &bind]].concat());
+    founder.logs("the shared keys may be out of date");
 }
 
 #[test]

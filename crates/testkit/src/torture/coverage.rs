@@ -37,6 +37,7 @@ pub(super) enum Operation {
     Find,
     Members,
     Owners,
+    SeedLookup,
     SpreadOwners,
     Ping,
     Watch,

@@ -1,12 +1,14 @@
 //! How the cluster of a run is set up: seeds, names, zones, keys and settings.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use fastrand::Rng;
 use grapevine::internals::{Draws, Purpose};
 use grapevine::keyring::{Encryption, Keyring, SecretKey};
-use grapevine::{Config, DEFAULT_PORT, DetectorConfig, Limits, PeerAddr};
+use grapevine::{Builder, Config, DEFAULT_PORT, DetectorConfig, Limits, PeerAddr};
 use strum::VariantArray;
 
 use crate::torture::plan::{Plan, pick};
@@ -37,6 +39,8 @@ pub struct Deployment {
     pub has_disks: bool,
     /// Whether hostnames keep the addresses of members that have stopped.
     pub dns_keeps_stopped: bool,
+    /// Whether members look those names up in an inventory, rather than in DNS.
+    pub has_inventory: bool,
     /// The members that have no seeds, and that the operator joins by hand.
     pub joined_by_hand: Vec<usize>,
     /// The time within which members start, in a random order.
@@ -109,6 +113,7 @@ impl Deployment {
                 &mut rng,
                 [Batching::Default, Batching::Default, Batching::Slow, Batching::Mixed],
             ),
+            has_inventory: rng.bool(),
         }
     }
 
@@ -124,6 +129,25 @@ impl Deployment {
             Seeding::HostnameForAll => vec![hostname(ALL)],
             Seeding::Mixed => vec![hostname(FIRST), address(1).to_string()],
         }
+    }
+}
+
+/// What DNS has too, for members that use [`Builder::seed_lookup`]. The faults of DNS make those
+/// lookups fail and lag as well.
+#[derive(Clone, Default)]
+pub(super) struct Inventory(Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>);
+
+impl Inventory {
+    pub(super) fn set(&self, hostname: &str, peers: &[PeerAddr]) {
+        let addrs = peers.iter().map(|peer| peer.socket_addr()).collect();
+        self.0.lock().unwrap().insert(format!("{hostname}:{DEFAULT_PORT}"), addrs);
+    }
+
+    /// Adds a lookup that stands in for `HOST:PORT`.
+    pub(super) fn add_seed(&self, builder: Builder, seed: &str) -> Builder {
+        let inventory = self.clone();
+        let name = seed.to_owned();
+        builder.seed_lookup(seed, move || Ok(inventory.0.lock().unwrap()[&name].clone()))
     }
 }
 

@@ -119,7 +119,9 @@ impl Run<'_> {
         {
             self.stop(id, Exit::Crash);
             self.excuse(Excuse::NoSeedLeft);
-            self.start_member_with(0, Vec::new());
+            // A disk that has had seeds needs one, so this follows the advice in the error.
+            let own = self.torture.deployment.has_disks.then(|| self.address_for(0).to_string());
+            self.start_member_with(0, Vec::from_iter(own));
         }
         let leads_to = |from: usize, to: usize| {
             let from = &self.processes[from];

@@ -273,6 +273,15 @@ impl Run<'_> {
         address(self.addresses - 1)
     }
 
+    /// The address at which a member starts next. It moves if its old one is taken or retired.
+    pub(super) fn address_for(&mut self, member: usize) -> PeerAddr {
+        let wanted = self.members[member].address;
+        if self.running_at(wanted).is_some() || self.is_seed_retired && wanted == address(0) {
+            self.members[member].address = self.new_address();
+        }
+        self.members[member].address
+    }
+
     pub(super) fn start_member(&mut self, member: usize) {
         let seeds = self.torture.deployment.seeds(member);
         self.start_member_with(member, seeds);
@@ -282,11 +291,7 @@ impl Run<'_> {
         if self.members[member].holds > 0 || self.members[member].process.is_some() {
             return;
         }
-        let wanted = self.members[member].address;
-        if self.running_at(wanted).is_some() || self.is_seed_retired && wanted == address(0) {
-            self.members[member].address = self.new_address();
-        }
-        let peer = self.members[member].address;
+        let peer = self.address_for(member);
         let name = self.members[member].name.clone();
         let wall_ms = self.members[member].wall_ms;
         let launch = Launch { member, role: Role::Member, peer, name, seeds, wall_ms };
@@ -343,7 +348,10 @@ impl Run<'_> {
         }
         for peer in addresses {
             let id = self.processes.len();
-            let has_seed = peer != addresses[0] || id.is_multiple_of(2);
+            // A node that has had seeds refuses to start without any.
+            let needs_seed =
+                config.data_dir.is_some() && !self.torture.deployment.seeds(member).is_empty();
+            let has_seed = peer != addresses[0] || id.is_multiple_of(2) || needs_seed;
             let seeds = if has_seed { vec![addresses[0].to_string()] } else { Vec::new() };
             let name = format!("other-{id}");
             let role = Role::Foreign(fault);
@@ -388,11 +396,18 @@ impl Run<'_> {
             [0, 3_000, 0, 40_000, 0][(self.torture.plan.seed as usize / 7 + member) % 5];
         let mut builder = Builder::from(config)
             .bind(peer.socket_addr())
-            .seeds(&seeds)
             .initial("id", &id)
             .initial("role", "web")
             .initial("blob", &"x".repeat(blob_bytes))
             .initial(format!("only of {name}"), &true);
+        for seed in &seeds {
+            if self.torture.deployment.has_inventory && seed.parse::<PeerAddr>().is_err() {
+                self.count(Operation::SeedLookup);
+                builder = self.inventory.add_seed(builder, seed);
+            } else {
+                builder = builder.seed(seed);
+            }
+        }
         if self.torture.deployment.has_names {
             builder = builder.name(name);
         }
@@ -640,6 +655,7 @@ impl Run<'_> {
             let peers: Vec<PeerAddr> =
                 members.filter(is_listed).map(|member| self.members[member].address).collect();
             self.sim.set_hostname(hostname, peers.iter().map(|peer| peer.socket_addr().ip()));
+            self.inventory.set(hostname, &peers);
             published.extend(peers);
         }
         self.published.extend(published);

@@ -11,7 +11,7 @@ use grapevine::{Entry, MemberState, Name, Node, PeerAddr, Subscription};
 
 use crate::checker::{Checks, Rule};
 use crate::torture::coverage::{Coverage, Item, Operation};
-use crate::torture::deployment::{STEPS_TO_ENCRYPTION, address};
+use crate::torture::deployment::{Inventory, STEPS_TO_ENCRYPTION, address};
 use crate::torture::excuse::Excuse;
 use crate::torture::own_events::OwnEvents;
 use crate::torture::plan::Fault;
@@ -34,6 +34,7 @@ pub(super) struct Run<'a> {
     pub(super) addresses: usize,
     /// Every address that a hostname has had.
     pub(super) published: BTreeSet<PeerAddr>,
+    pub(super) inventory: Inventory,
     pub(super) is_seed_retired: bool,
     /// Its times leave out `time_without_power`.
     pub(super) agenda: BTreeSet<(Instant, Action)>,
@@ -257,6 +258,7 @@ impl<'a> Run<'a> {
             // The second address may be a seed even if there is only one member.
             addresses: torture.plan.nodes.max(2),
             published: BTreeSet::new(),
+            inventory: Inventory::default(),
             is_seed_retired: false,
             agenda: BTreeSet::new(),
             time_without_power: Duration::ZERO,

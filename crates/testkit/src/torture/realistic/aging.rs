@@ -271,8 +271,7 @@ impl Cluster {
     fn start_stranger(&mut self, host: usize, address: PeerAddr) -> Played<Node> {
         let files = self.sim.engine().files(data_dir(host)).clone();
         *self.sim.engine().files("copy") = files;
-        let seed = self.rng.bool().then_some(address);
-        let builder = self.builder(address).name(format!("m{host}")).seeds(seed).data_dir("copy");
+        let builder = self.builder(address).name(format!("m{host}")).seed(address).data_dir("copy");
         self.sim.start(builder).map_err(|error| self.violation(Rule::JoinsEnd, error.to_string()))
     }
 

@@ -5,6 +5,7 @@ mod clocks;
 mod deployment;
 mod joining;
 mod leaving;
+mod lookups;
 mod names;
 mod owners;
 mod readiness;

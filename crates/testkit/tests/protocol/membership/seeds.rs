@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use grapevine::internals::{Core, Engine, Instant, Output, START_MS};
 use grapevine::{Config, MemberState, PeerAddr, Refusal};
-use grapevine_testkit::{Net, config, ms, secs, with};
+use grapevine_testkit::nodes::{addr, at};
+use grapevine_testkit::{Net, config, ms, secs, unchecked_sim, with};
 use log::Level;
 
 /// The warnings of a node in its first minute, with their times. Its seed never answers.
@@ -157,6 +158,42 @@ fn address_that_always_leads_back_makes_a_node_its_own_seed_but_not_for_good() {
     let other = net.start_at("10.0.0.9:9000".parse().unwrap(), config(), 0);
     let has_met = |net: &Net| net.state(node, other) == Some(MemberState::Alive);
     assert!(net.run_until(secs(100), has_met).is_some());
+}
+
+#[test]
+fn node_that_starts_a_cluster_through_another_address_warns_of_a_load_balancer() {
+    // The first node gets 10.0.0.0.
+    for (seed, contacts, warnings) in [("10.0.0.9:9000", 10, 1), ("10.0.0.0:9000", 0, 0)] {
+        let mut net = Net::new(20);
+        net.record();
+        let node = reflect(&mut net, seed, contacts);
+        net.run_for(secs(5));
+        assert!(net.is_ready(node));
+        let warning = format!("WARN grapevine::join: the seed {seed} led back to this node");
+        assert_eq!(net.recorded().matches(&warning).count(), warnings);
+    }
+}
+
+#[test]
+fn error_names_the_address_that_a_seed_advertises() {
+    // The seed is also at `addr(0)`, but it answers from the address that it advertises.
+    let sim = unchecked_sim(1);
+    let _seed = sim.start(at(77)).unwrap();
+    sim.cut_one_way(&[addr(1).into()], &[addr(77).into()]);
+    sim.engine().record();
+    let newcomer = sim.start(at(1).seed(addr(0))).unwrap();
+    for _ in 0..75 {
+        sim.engine().tap();
+        sim.run_for(ms(100));
+        let sent = sim.engine().tapped();
+        for (_, _, datagram) in sent.iter().filter(|(_, to, _)| *to == addr(0)) {
+            sim.engine().inject(addr(77).into(), addr(1), datagram).unwrap();
+        }
+    }
+    let error = newcomer.wait_joined(ms(10)).unwrap_err();
+    let advice = format!("{} has answered, but advertises {} (if", addr(0), addr(77));
+    assert!(error.to_string().contains(&advice), "{error}");
+    assert!(!sim.engine().recorded().contains("no seed has answered"));
 }
 
 #[test]

@@ -72,7 +72,7 @@ fn wrong_clock_expires_no_key_on_members_that_kept_running() {
             if is_isolated {
                 sim.isolate(addr(0).into());
             }
-            let wrong = start_with_clock(sim, boot_ms);
+            let wrong = join_with_clock(sim, host(0).seed(addr(0)), boot_ms);
             sim.engine().set_wall_clock(addr(0).into(), step_ms);
             sim.run_for(secs(70));
             sim.heal();
@@ -92,7 +92,7 @@ fn later_boot_cannot_cut_short_a_ttl_that_has_survived_a_power_cut() {
         set_with_ttl(&members[0], "silence", secs(60));
         sim.run_for(secs(2));
         cut_power(sim, &members);
-        let running = [start_with_clock(sim, first_ms)];
+        let running = [join_with_clock(sim, host(0).seed(addr(0)), first_ms)];
         set_clock(sim);
         let _later = sim.start_with_clock(host(1).seed(addr(0)), later_ms).unwrap();
         super::assert_stays(sim, &running, "silence", Some("value"), secs(50));
@@ -139,7 +139,7 @@ fn other_members_save_within_a_second() {
         converge(sim, &members, "mode", Some("fast"));
         sim.run_for(secs(1));
         cut_power(sim, &members);
-        assert!(Member::start(sim, host(2)).get("mode").is_some());
+        assert!(Member::start(sim, host(2).seed(addr(2))).get("mode").is_some());
     });
 }
 
@@ -332,7 +332,7 @@ fn nothing_is_written_while_nothing_changes() {
         members[0].node.stop();
         assert_eq!(members[0].node.stats().saves, saves);
         sim.run_for(secs(60));
-        let restarted = Member::join(sim, host(0));
+        let restarted = Member::join(sim, host(0).seed(addr(0)));
         sim.run_for(secs(10));
         assert_eq!(restarted.node.stats().saves, 1, "the peers have replaced its guess of the TTL");
     });
@@ -459,7 +459,11 @@ pub(super) fn alone(sim: &Sim) -> Member {
 }
 
 fn start_with_clock(sim: &Sim, offset_ms: i64) -> Member {
-    let member = Member::new(sim.start_with_clock(host(0), offset_ms).unwrap());
+    join_with_clock(sim, host(0), offset_ms)
+}
+
+fn join_with_clock(sim: &Sim, builder: Builder, offset_ms: i64) -> Member {
+    let member = Member::new(sim.start_with_clock(builder, offset_ms).unwrap());
     member.node.wait_joined(TIMEOUT).unwrap();
     member
 }

@@ -10,13 +10,17 @@ use super::*;
 
 #[test]
 fn copy_of_a_disk_does_not_lead_back_to_its_cluster() {
-    // The copy runs at a new address or at the original's, and is a seed by either definition.
-    for (number, has_seed) in [(9, true), (9, false), (2, true), (2, false)] {
+    // The copy runs at a new address or at the original's.
+    for number in [9, 2] {
         each_seed(|sim| {
             let seeds = |number| (number > 0).then(|| addr(0));
             let mut members = with_setting(sim, |number| host(number).seeds(seeds(number)));
             sim.cut_power(&members.pop().unwrap().node);
-            let copy = at(number).data_dir("2").seeds(has_seed.then(|| addr(number)));
+            let error = sim.start(at(number).data_dir("2")).unwrap_err().to_string();
+            assert!(error.contains("same `seed` again"), "{error}");
+            assert!(error.contains(&format!("its own address, {}", addr(number))), "{error}");
+
+            let copy = at(number).data_dir("2").seed(addr(number));
             let staging = Member::start(sim, copy);
             staging.shared.set("mode", "staging").unwrap();
             assert_stays(sim, &members, "mode", Some("production"), TIMEOUT);
@@ -25,6 +29,18 @@ fn copy_of_a_disk_does_not_lead_back_to_its_cluster() {
             assert_stays(sim, &members, "mode", Some("production"), TIMEOUT);
         });
     }
+}
+
+#[test]
+fn member_that_lost_its_seeds_rejoins_once_it_has_them_again() {
+    let sim = &checked_sim(1);
+    let seeds = |number| (number > 0).then(|| addr(0));
+    let members = with_setting(sim, |number| host(number).seeds(seeds(number)));
+    cut_power(sim, &members);
+    assert_eq!(sim.start(host(1)).unwrap_err().code(), "data_dir");
+    // The first node has never had any.
+    let members = [0, 1].map(|it| Member::start(sim, host(it).seeds(seeds(it))));
+    assert_stays(sim, &members, "mode", Some("production"), TIMEOUT);
 }
 
 #[test]

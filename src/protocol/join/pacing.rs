@@ -1,0 +1,46 @@
+//! Spaces out an application's lookups of a seed. Unlike DNS, a cloud's API has no cache in front
+//! of it, and limits the rate of requests.
+
+use std::time::Duration;
+
+use crate::instant::Instant;
+
+/// The longest time for which a result is reused while it leads to no live member.
+pub(super) const REUSE_WHILE_NEEDED: Duration = Duration::from_secs(6);
+/// The same for routine checks, which come at irregular times. That makes about one a minute.
+pub(super) const ROUTINE_REUSE: Duration = Duration::from_secs(45);
+const SHORTEST_REUSE: Duration = Duration::from_secs(1);
+/// A lookup that takes longer than this is reported.
+const OVERDUE: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Default)]
+pub(super) struct Pacing {
+    first_result: Option<Instant>,
+    last_result: Instant,
+    /// When the lookup that is under way was requested.
+    requested: Option<Instant>,
+}
+
+impl Pacing {
+    /// Whether the last result is too old. Its lifetime doubles up to `longest_reuse`, because
+    /// lists change most while hosts are starting.
+    pub(super) fn is_due(&self, now: Instant, longest_reuse: Duration) -> bool {
+        let Some(first) = self.first_result else { return true };
+        now - self.last_result >= (self.last_result - first).clamp(SHORTEST_REUSE, longest_reuse)
+    }
+
+    pub(super) fn requested(&mut self, now: Instant) {
+        self.requested.get_or_insert(now);
+    }
+
+    pub(super) fn finished(&mut self, now: Instant) {
+        self.first_result.get_or_insert(now);
+        self.last_result = now;
+        self.requested = None;
+    }
+
+    /// How long the current lookup has been running, if that is too long.
+    pub(super) fn overdue(&self, now: Instant) -> Option<Duration> {
+        self.requested.map(|requested| now - requested).filter(|waited| *waited >= OVERDUE)
+    }
+}
