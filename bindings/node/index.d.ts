@@ -433,6 +433,8 @@ declare namespace Gossip {
     advertise?: string
     interface?: string
     seed?: List<string>
+    /** A shell command that prints seeds, each as an IP address or `HOST:PORT`. */
+    seed_command?: string
     cluster?: string
     key_file?: string
     data_dir?: string

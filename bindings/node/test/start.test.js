@@ -40,6 +40,12 @@ test('settings take numbers, arrays and objects, and none comes from the environ
   await assert.rejects(start(t, { program: '/nowhere' }), { code: 'no_agent' })
 })
 
+test('seeds can come from a command', async (t) => {
+  const seed = await start(t)
+  const node = await start(t, { seedCommand: `echo ${seed.addr}` })
+  assert.equal(await node.waitJoined({ timeout: 60_000 }), 2)
+})
+
 test('the debug lines of one subject reach standard error', async (t) => {
   const written = t.mock.method(process.stderr, 'write', () => true)
   await start(t, { seed: '127.0.0.1:1', log: 'warn,grapevine::join=debug' })

@@ -114,6 +114,13 @@ fn without_empty_variable(arg: Arg) -> Arg {
     if is_empty { arg.env(Resettable::Reset) } else { arg }
 }
 
+fn not_blank(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() {
+        return Err("it is blank; give a command, or leave the setting out");
+    }
+    Ok(text.to_owned())
+}
+
 /// Checks what `env_logger` would ignore, or mistake for a target.
 fn log_filter(text: &str) -> Result<String, String> {
     let subjects = grapevine::support::log_targets();
@@ -777,6 +784,17 @@ pub struct AgentArgs {
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub settings: SettingArgs,
+    /// A shell command that prints seeds, each as an IP address or HOST:PORT. It runs about ten
+    /// times a minute until the agent has joined, and about once a minute after that. Use the same
+    /// command on every member.
+    #[arg(
+        long,
+        env = "GRAPEVINE_SEED_COMMAND",
+        hide_env_values = true,
+        value_name = "COMMAND",
+        value_parser = not_blank
+    )]
+    pub seed_command: Option<String>,
     /// The log level: off, error, warn, info, debug or trace. A subject can have its own, as in
     /// `warn,grapevine::detector=debug` [default: RUST_LOG, or info].
     #[arg(long, env = "GRAPEVINE_LOG", value_name = "LEVEL", value_parser = log_filter)]

@@ -20,7 +20,7 @@ const TOPICS: [(&str, &[&str]); 9] = [
     ("Node", &["name", "zone", "set", "config", "log*", "json"]),
     (
         "Network and cluster",
-        &["bind", "advertise", "interface", "seed", "data_dir", "cluster", "key_file"],
+        &["bind", "advertise", "interface", "seed*", "data_dir", "cluster", "key_file"],
     ),
     ("Control and monitoring", &["control*", "http*", "stdio", "follow_parent"]),
     (

@@ -25,7 +25,8 @@ const CHECK_PERIOD: Duration = Duration::from_millis(20);
 pub struct Output {
     stdout: Vec<u8>,
     stderr: Vec<u8>,
-    max_stdout_bytes: usize,
+    /// The most that may be printed on standard output, or `None` to keep an excerpt of any amount.
+    limit: Option<usize>,
 }
 
 /// Why `collect` returned.
@@ -33,7 +34,7 @@ pub enum Stopped {
     Ended(ExitStatus),
     /// The command exceeded its time limit.
     TooLate,
-    /// The command printed more than `MAX_RESULT_BYTES`.
+    /// The command printed more than its limit.
     TooMuch,
 }
 
@@ -44,20 +45,21 @@ struct Pipe<R> {
 }
 
 impl Output {
-    /// Keeps all of standard output, and an excerpt of standard error.
-    pub fn for_result() -> Output {
-        Output { max_stdout_bytes: MAX_RESULT_BYTES + 1, ..Output::for_log() }
+    /// Keeps all of standard output up to a limit, and an excerpt of standard error.
+    pub fn keeping(limit: usize) -> Output {
+        Output { limit: Some(limit), ..Output::for_log() }
     }
 
     /// Keeps only excerpts, so the command may print any amount.
     pub fn for_log() -> Output {
-        Output { stdout: Vec::new(), stderr: Vec::new(), max_stdout_bytes: EXCERPT_BYTES }
+        Output { stdout: Vec::new(), stderr: Vec::new(), limit: None }
     }
 
     /// Reads until the command exits. Background processes may hold its pipes open for longer.
     pub fn collect(&mut self, started: &Started, deadline: Instant) -> io::Result<Stopped> {
         let (stdout, stderr) = started.take_outputs();
-        let mut stdout = Pipe { reader: stdout, most: self.max_stdout_bytes };
+        let most = self.limit.map_or(EXCERPT_BYTES, |limit| limit + 1);
+        let mut stdout = Pipe { reader: stdout, most };
         let mut stderr = Pipe { reader: stderr, most: EXCERPT_BYTES };
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -80,7 +82,7 @@ impl Output {
             if more_stderr {
                 stderr.read(&mut self.stderr)?;
             }
-            if self.stdout.len() > MAX_RESULT_BYTES {
+            if self.limit.is_some_and(|limit| self.stdout.len() > limit) {
                 return Ok(Stopped::TooMuch);
             }
         }
@@ -97,6 +99,10 @@ impl Output {
             Some(b'{' | b'[' | b'n') => Ok(result),
             _ => Err("it is neither an object nor an array".to_owned()),
         }
+    }
+
+    pub fn stdout_text(&self) -> String {
+        String::from_utf8_lossy(&self.stdout).into_owned()
     }
 
     /// Returns the excerpt of standard error after a colon, or nothing if it is empty.

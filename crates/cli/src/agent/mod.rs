@@ -2,6 +2,7 @@
 
 // Each module uses only those before it; a test checks that.
 mod system;
+mod seed_command;
 mod state;
 mod serve;
 mod services;
@@ -113,6 +114,9 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let http = services::http_settings(args)?;
     let mut config = settings.node.clone();
     config.keyring = settings.key_file.as_ref().map(state::key_file::load).transpose()?;
+    if let Some(command) = &args.seed_command {
+        config.seed_lookups.push(seed_command::lookup(command, &settings.node));
+    }
     let control = bind_control(args, config.bind.port())?;
     let path = control.as_ref().map(|control| control.path.clone());
     let commands = Commands::new(args, path.clone(), for_calls)?;

@@ -31,6 +31,7 @@ mod outputs;
 mod refusals;
 mod requests;
 mod resuming;
+mod seeds;
 mod services;
 mod settings;
 mod shared;

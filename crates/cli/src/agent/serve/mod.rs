@@ -172,7 +172,7 @@ impl Runner {
         };
         let begun = Instant::now();
         let started = self.groups.start(command, &format!("{message}\n")).map_err(not_run)?;
-        let mut output = Output::for_result();
+        let mut output = Output::keeping(output::MAX_RESULT_BYTES);
         let stopped = output.collect(&started, begun + self.limit);
         if !matches!(stopped, Ok(Stopped::Ended(_))) {
             started.kill();

@@ -75,7 +75,7 @@ fn unit_and_environment_file_use_only_known_variables() {
     let variables = help
         .split("[env: ")
         .skip(1)
-        .filter_map(|rest| rest.split('=').next())
+        .filter_map(|rest| rest.split(['=', ']']).next())
         .collect::<BTreeSet<_>>();
     assert!(variables.contains("GRAPEVINE_BIND"), "{help}");
     let file = include_str!("../../../../../packaging/systemd/grapevine.env");
