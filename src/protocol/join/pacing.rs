@@ -7,8 +7,8 @@ use crate::instant::Instant;
 
 /// The longest time for which a result is reused while it leads to no live member.
 pub(super) const REUSE_WHILE_NEEDED: Duration = Duration::from_secs(6);
-/// The same for routine checks, which come at irregular times. That makes about one a minute.
-pub(super) const ROUTINE_REUSE: Duration = Duration::from_secs(45);
+/// The same for routine checks. With the default interval, they are 30 to 90 s apart anyway.
+pub(super) const ROUTINE_REUSE: Duration = Duration::from_secs(30);
 const SHORTEST_REUSE: Duration = Duration::from_secs(1);
 /// A lookup that takes longer than this is reported.
 const OVERDUE: Duration = Duration::from_secs(30);

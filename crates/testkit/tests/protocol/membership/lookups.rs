@@ -151,7 +151,7 @@ fn lookup_that_fails_after_the_join_is_logged_once_a_minute() {
 
 #[test]
 fn lookups_are_sparing_at_any_interval() {
-    for interval in [ms(200), secs(1)] {
+    for (interval, in_ten_minutes) in [(ms(200), 14..=20), (secs(1), 7..=14)] {
         let sim = &checked_sim(1);
         let inventory = Inventory::of(&[0]);
         let node = sim.start(inventory.node(1).interval(interval)).unwrap();
@@ -159,7 +159,7 @@ fn lookups_are_sparing_at_any_interval() {
         assert!((9..=10).contains(&inventory.queries_in(sim, 1)));
         let _seed = sim.start(at(0).interval(interval)).unwrap();
         node.wait_joined(secs(10)).unwrap();
-        assert!((6..=14).contains(&inventory.queries_in(sim, 10)));
+        assert!(in_ten_minutes.contains(&inventory.queries_in(sim, 10)));
     }
 }
 
