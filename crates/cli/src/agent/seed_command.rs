@@ -71,7 +71,11 @@ impl SeedCommand {
         // Otherwise, its background processes would pile up.
         started.kill();
         let problem = match stopped {
-            Ok(Stopped::Ended(status)) if status.success() => return Ok(output.stdout_text()),
+            Ok(Stopped::Ended(status)) if status.success() => match output.stdout_text() {
+                // The start of a pipeline may have failed, and said why on standard error.
+                text if text.trim().is_empty() => "it found no addresses".to_owned(),
+                text => return Ok(text),
+            },
             Ok(Stopped::Ended(status)) => format!("it ended with {status}"),
             Ok(Stopped::TooLate) => {
                 format!("it took longer than {:?} and was killed", self.timeout)
@@ -90,8 +94,8 @@ impl SeedCommand {
         problem
     }
 
-    /// Skips a hostname that doesn't resolve, because a record may name a host that is gone. But
-    /// that host may also be running the cluster, so this node then doesn't count as a seed.
+    /// Skips a hostname that doesn't resolve, because a record may name a host that is gone. But if
+    /// only this node is left, DNS may be down, and that must not start a cluster.
     fn resolve(&self, seeds: Vec<String>, deadline: Instant) -> Result<Vec<SocketAddr>, String> {
         let mut addrs = Vec::new();
         let mut unresolved = None;
@@ -112,15 +116,13 @@ impl SeedCommand {
         let is_news = std::mem::replace(&mut *self.unresolved.lock(), name.clone()) != name;
         let Some((seed, error)) = unresolved else { return Ok(addrs) };
         let problem = format!("it lists {seed}, which does not resolve: {error}");
-        addrs.retain(|addr| !self.is_own(*addr));
-        if addrs.is_empty() {
+        if addrs.iter().all(|addr| self.is_own(*addr)) {
             return Err(problem);
         }
         if is_news {
             log::warn!(
                 target: "grapevine::join",
-                "the seed command's list is incomplete, so this node can join a cluster but won't \
-                 start one ({problem})"
+                "the seed command's list is incomplete ({problem}); using the other hosts"
             );
         }
         Ok(addrs)
@@ -192,11 +194,17 @@ mod tests {
     }
 
     #[test]
-    fn incomplete_list_leaves_out_this_node() {
+    fn pipeline_that_prints_nothing_shows_its_errors() {
+        let error = look_up("ls /nowhere | cat", TIMEOUT).unwrap_err();
+        assert!(error.contains("found no addresses: ls") && error.contains("/nowhere"), "{error}");
+    }
+
+    #[test]
+    fn hostname_that_does_not_resolve_is_skipped_unless_only_this_node_is_left() {
         // This name is too long for DNS, so no query leaves the host.
         let gone = format!("{}.invalid:1", "x".repeat(300));
         let found = look_up(&format!("echo 127.0.0.1 127.0.0.1:1 {gone}"), TIMEOUT);
-        assert_eq!(found.unwrap(), ["127.0.0.1:1"]);
+        assert_eq!(found.unwrap(), ["127.0.0.1:9000", "127.0.0.1:1"]);
         let error = look_up(&format!("echo 127.0.0.1 {gone}"), TIMEOUT).unwrap_err();
         assert!(error.contains("does not resolve"), "{error}");
     }
