@@ -573,7 +573,20 @@ pub enum SharedCommand {
         #[command(flatten)]
         args: SharedWriteArgs,
     },
-    /// Restore shared keys from the output of `shared list --json`, and wait like `shared set`.
+    /// Print a backup of the shared keys, which `shared import` can restore.
+    ///
+    /// This fails if the agent knows of peers and can reach none, because its copy may be stale.
+    Export {
+        /// Export only the keys that start with this prefix.
+        #[arg(value_parser = prefix)]
+        prefix: Option<String>,
+        /// Make a backup even if the agent is cut off, or is the last member left.
+        #[arg(long)]
+        allow_stale: bool,
+        #[command(flatten)]
+        agent: ControlArgs,
+    },
+    /// Restore shared keys from the output of `shared export`, and wait like `shared set`.
     ///
     /// The keys in the file are overwritten, and all other keys stay as they are. If anything is
     /// wrong with the file, nothing is written.
@@ -585,16 +598,10 @@ pub enum SharedCommand {
         args: SharedWriteArgs,
     },
     /// List the shared keys with their values, and who wrote them when.
-    ///
-    /// With --json, the output is a backup that `shared import` can restore. That fails if the
-    /// agent knows of peers and can reach none.
     List {
         /// List only the keys that start with this prefix.
         #[arg(value_parser = prefix)]
         prefix: Option<String>,
-        /// Make a backup even if the agent is cut off, or is the last member left.
-        #[arg(long)]
-        allow_stale: bool,
         #[command(flatten)]
         client: ClientArgs,
     },

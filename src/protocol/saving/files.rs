@@ -142,7 +142,7 @@ impl Saved {
             return Err(format!(
                 "it belongs to the cluster {:?}, but this node is in {cluster:?}; correct \
                  `cluster`, or remove the files `{TABLE}` and `{PEERS}` (to keep the shared keys, \
-                 first start with the old name and run `grapevine shared list --json`)",
+                 first start with the old name and run `grapevine shared export`)",
                 foreign.cluster
             ));
         }

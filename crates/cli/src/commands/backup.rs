@@ -1,4 +1,4 @@
-//! The file that `shared list --json` writes and `shared import` reads.
+//! The file that `shared export` writes and `shared import` reads.
 //!
 //! Each entry has its `value` as JSON, for people and scripts. If that JSON wouldn't restore the
 //! same bytes, the entry also has the bytes themselves in `msgpack`.
@@ -17,7 +17,7 @@ use crate::plain::printable_json;
 use crate::protocol::describe;
 use crate::protocol::shared::{Encoded, ExportedEntry, ImportedEntry};
 
-const NO_ENTRIES: &str = "it has no `entries`; use the output of `grapevine shared list --json`, \
+const NO_ENTRIES: &str = "it has no `entries`; use the output of `grapevine shared export`, \
                           which looks like {\"entries\": [{\"key\": \"a\", \"value\": 1}]}";
 const ENTRY_FIELDS: [&str; 7] =
     ["key", "value", "msgpack", "ttl_ms", "listed_ms", "writer", "written_ms"];

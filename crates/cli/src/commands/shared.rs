@@ -13,14 +13,14 @@ use super::scope::{Scope, is_missing};
 use super::{
     PART_BYTES, aligned, backup, note, nothing, plain_text, print, table_text, values, watch,
 };
-use crate::args::{ClientArgs, SharedCommand, SharedWriteArgs};
+use crate::args::{ClientArgs, ControlArgs, SharedCommand, SharedWriteArgs};
 use crate::client::{Client, field_of, refused};
 use crate::failure::Failure;
 use crate::plain;
 use crate::protocol::shared::ExportedEntry;
 use crate::table::Cell;
 
-/// The limit for an imported file. The largest backup that `shared list` can write is half of this.
+/// The limit for an imported file. The largest backup that `shared export` writes is half of this.
 const MAX_BACKUP_BYTES: u64 = 1 << 30;
 
 pub fn run(command: SharedCommand) -> Result<(), Failure> {
@@ -37,9 +37,10 @@ pub fn run(command: SharedCommand) -> Result<(), Failure> {
         SharedCommand::Get { key, args } => values::get(&args, Scope::Shared, &key, None),
         SharedCommand::Delete { key, args } => delete(&key, args),
         SharedCommand::Import { file, args } => import(&file, &args),
-        SharedCommand::List { prefix, allow_stale, client } => {
-            list(&prefix.unwrap_or_default(), allow_stale, &client)
+        SharedCommand::Export { prefix, allow_stale, agent } => {
+            export(&prefix.unwrap_or_default(), allow_stale, &agent)
         }
+        SharedCommand::List { prefix, client } => list(&prefix.unwrap_or_default(), &client),
         SharedCommand::Watch(args) => watch(SharedView::default(), &args),
     }
 }
@@ -145,9 +146,24 @@ fn read_all(input: impl Read) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-fn list(prefix: &str, allow_stale: bool, args: &ClientArgs) -> Result<(), Failure> {
+fn export(prefix: &str, allow_stale: bool, agent: &ControlArgs) -> Result<(), Failure> {
+    let mut client = Client::connect(agent.control.as_deref())?;
+    let fields = [("prefix", prefix.into()), ("backup", (!allow_stale).into())];
+    let reply = client.exchange("shared_export", &fields)?;
+    if let Some(error) = reply.get("error") {
+        return Err(refused(error));
+    }
+    let entries: Vec<ExportedEntry> = field_of(reply, "entries")?;
+    if entries.is_empty() {
+        Scope::Shared.explain_empty_list(&mut client, prefix);
+    }
+    let out = BufWriter::new(io::stdout().lock());
+    Ok(backup::write(entries, unix_milliseconds(SystemTime::now()), out)?)
+}
+
+fn list(prefix: &str, args: &ClientArgs) -> Result<(), Failure> {
     let mut client = Client::connect(args.agent.control.as_deref())?;
-    let fields = [("prefix", prefix.into()), ("backup", (args.json && !allow_stale).into())];
+    let fields = [("prefix", prefix.into()), ("backup", false.into())];
     let reply = client.exchange("shared_export", &fields)?;
     if reply.contains_key("error") {
         return print(args, reply, refused, nothing);

@@ -1,4 +1,4 @@
-//! `shared list --json` and `shared import`.
+//! `shared export` and `shared import`.
 
 use std::fs;
 use std::io::Write;
@@ -35,7 +35,7 @@ fn backup_restores_exact_values_and_ttls_in_another_cluster() {
     let entries = values.map(|value| json!({"key": value, "msgpack": value}));
     old.connect().done(json!({"do": "shared_import", "entries": entries}));
     old.run(&["shared", "set", "z", "1.0", "--ttl", "1h"]).done();
-    let backup = old.run(&["shared", "list", "--json"]).done();
+    let backup = old.run(&["shared", "export"]).done();
 
     let peer = Agent::start(&[]);
     let new = Agent::join(&peer, &[]);
@@ -149,7 +149,7 @@ fn full_table_is_listed_and_restored() {
     let value = if is_long { "\u{1}".repeat(800) } else { "x".repeat(50) };
     let old = Agent::start(&[]);
     import(&old, &file_with(16_384, &value), &[]).done();
-    let backup = old.run(&["shared", "list", "--json"]).done();
+    let backup = old.run(&["shared", "export"]).done();
     let new = Agent::start(&["--service-message-bytes", "1024"]);
     for agent in [&old, &new] {
         assert_eq!(import(agent, &backup, &[]).done(), "imported 16384 keys\n");
@@ -163,9 +163,11 @@ fn last_survivor_has_to_allow_a_stale_backup() {
     let survivor = Agent::join(&seed, &[]);
     survivor.run(&["shared", "set", "mode", "fast"]).done();
     seed.terminate();
-    let refused = survivor.run(&["shared", "list", "--json"]);
+    let refused = survivor.run(&["shared", "export"]);
     assert!(refused.status == Some(1) && refused.err.contains("--allow-stale"), "{refused:?}");
     assert!(survivor.run(&["shared", "list"]).done().contains("fast"));
-    let backup = survivor.run(&["shared", "list", "--json", "--allow-stale"]).done();
-    assert_eq!(import(&Agent::start(&[]), &backup, &[]).done(), "imported 1 key\n");
+    for command in [["shared", "export", "--allow-stale"], ["shared", "list", "--json"]] {
+        let backup = survivor.run(&command).done();
+        assert_eq!(import(&Agent::start(&[]), &backup, &[]).done(), "imported 1 key\n");
+    }
 }

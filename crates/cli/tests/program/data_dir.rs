@@ -68,8 +68,8 @@ fn agent_that_boots_offline_answers_reads_and_rejects_writes_and_backups() {
     talk.done(json!({"do": "shared_copy", "prefixes": ["mode"]}));
     talk.refused("not_joined", json!({"do": "shared_list"}));
     assert!(agent.run(&["shared", "list"]).done().contains("saved"));
-    assert_eq!(agent.run(&["shared", "list", "--json"]).status, Some(1));
-    assert!(agent.run(&["shared", "list", "--json", "--allow-stale"]).done().contains("saved"));
+    assert_eq!(agent.run(&["shared", "export"]).status, Some(1));
+    assert!(agent.run(&["shared", "export", "--allow-stale"]).done().contains("saved"));
     agent.logs("using its saved shared keys");
     agent.logs("grapevine::join]");
 }

@@ -92,7 +92,7 @@ fn entry_names_its_writer_and_time() {
     assert!((start..SystemTime::now()).contains(&written), "{entry}");
     let time = humantime::format_rfc3339_seconds(written);
     assert_eq!(reader.run(&["shared", "list"]).done(), format!("k  1  by deploy at {time}\n"));
-    let list = reader.run(&["shared", "list", "--json", "--allow-stale"]).done();
+    let list = reader.run(&["shared", "list", "--json"]).done();
     let list: serde_json::Value = serde_json::from_str(&list).unwrap();
     assert_eq!(list, json!({"ok": true, "entries": [entry]}));
 }
