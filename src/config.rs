@@ -298,6 +298,19 @@ pub fn resolve(addr: impl ToSocketAddrs) -> Result<SocketAddr, String> {
     }
 }
 
+/// Refuses `HOST` or `HOST:PORT` if the host is a bare port or an incomplete IP address. The
+/// system's resolver would read `9100` as 0.0.35.140, and `10.0.5` as 10.0.0.5.
+pub fn check_host(addr: &str) -> Result<(), String> {
+    let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
+    let is_number = !host.is_empty() && host.bytes().all(|it| it.is_ascii_digit() || it == b'.');
+    if is_number && host.parse::<IpAddr>().is_err() {
+        return Err(format!(
+            "`{host}` is neither a hostname nor an IP address; write HOST:PORT, like 10.0.0.7:9000"
+        ));
+    }
+    Ok(())
+}
+
 /// Appends `port` to a hostname or IP address, unless it already includes a port.
 pub fn with_port(host: &str, port: u16) -> String {
     let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
@@ -310,7 +323,9 @@ pub fn with_port(host: &str, port: u16) -> String {
 
 /// Checks a seed, and returns it as `HOST:PORT`.
 pub(crate) fn seed_with_port(seed: &str) -> Result<String, Error> {
-    check_not_a_key(seed).map_err(|problem| invalid("seed", problem))?;
+    check_not_a_key(seed)
+        .and_then(|()| check_host(seed))
+        .map_err(|problem| invalid("seed", problem))?;
     let whole = with_port(seed, DEFAULT_PORT);
     let (host, port) = whole.rsplit_once(':').unwrap_or_default();
     let is_name = |c: char| c.is_alphanumeric() || "-_.".contains(c);
@@ -411,6 +426,10 @@ mod tests {
         assert_eq!(short, ["h:9000", "10.0.0.1:9000", "[fd00::1]:9000", "[::1]:9000"]);
         for bad in ["", "a b", "localhost:0", ":9000", "::1:9000", "[::1:9000", "h:99999", "h:x"] {
             assert!(seed_with_port(bad).is_err(), "{bad}");
+        }
+        for number in ["9004", "9004:9004", "10.0.5", "10.0.0.010:9000"] {
+            let error = seed_with_port(number).unwrap_err().to_string();
+            assert!(error.contains("neither a hostname nor an IP address"), "{error}");
         }
     }
 

@@ -12,7 +12,7 @@ use strum::VariantArray;
 use crate::protocol::logging::Subject;
 
 // Parsing and checking settings.
-pub use crate::config::{at_most, resolve, with_port};
+pub use crate::config::{at_most, check_host, resolve, with_port};
 pub use crate::seed_lookup::SeedLookup;
 // Keeping secrets out of errors and logs.
 pub use crate::redact::{hide_keys, hide_value, is_key};

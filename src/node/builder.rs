@@ -1,13 +1,13 @@
 //! Configuring and starting a node.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
 use crate::config::DetectorConfig;
-use crate::config::{Config, DEFAULT_PORT, Limits, resolve, with_port};
+use crate::config::{Config, Limits, resolve};
 use crate::error::Error;
 use crate::instant::Instant;
 #[cfg(feature = "encryption")]
@@ -121,10 +121,9 @@ impl Builder {
     /// port and is reachable only from this host.
     ///
     /// Use `0.0.0.0:PORT` to listen on all IPv4 addresses, or `[::]:PORT` for both IPv4 and IPv6.
-    /// An address without a port uses port 9000.
     #[must_use]
-    pub fn bind(mut self, addr: impl ToString) -> Self {
-        if let Some(addr) = self.resolve("bind", &with_port(&addr.to_string(), DEFAULT_PORT)) {
+    pub fn bind(mut self, addr: impl ToSocketAddrs) -> Self {
+        if let Some(addr) = self.resolve("bind", addr) {
             self.config.bind = addr;
             self.has_bind = true;
         }
@@ -132,7 +131,7 @@ impl Builder {
     }
 
     /// Sets the address that peers use to reach this node, which also identifies it in the cluster.
-    /// Set this if the node is behind NAT. Without a port, or with port 0, it uses the bound one.
+    /// Set this if the node is behind NAT. Port 0 means the bound port.
     ///
     /// Defaults to the bound address. A node that binds to all addresses picks the first of these
     /// that applies, preferring IPv4:
@@ -148,8 +147,8 @@ impl Builder {
     /// address and neither joins nor starts a cluster. When the address changes, the node's own
     /// entries are reported as deleted at the old address and set at the new one.
     #[must_use]
-    pub fn advertise(mut self, addr: impl ToString) -> Self {
-        if let Some(addr) = self.resolve("advertise", &with_port(&addr.to_string(), 0)) {
+    pub fn advertise(mut self, addr: impl ToSocketAddrs) -> Self {
+        if let Some(addr) = self.resolve("advertise", addr) {
             self.config.advertise = Some(addr);
         }
         self
@@ -491,7 +490,7 @@ impl Builder {
         Ok((node, prepared))
     }
 
-    fn resolve(&mut self, setting: &'static str, addr: &str) -> Option<SocketAddr> {
+    fn resolve(&mut self, setting: &'static str, addr: impl ToSocketAddrs) -> Option<SocketAddr> {
         match resolve(addr) {
             Ok(addr) => Some(addr),
             Err(problem) => {

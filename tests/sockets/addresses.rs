@@ -26,7 +26,7 @@ fn a_dual_stack_node_has_peers_of_both_families() {
     if skip::without_ipv6() {
         return;
     }
-    let both = quick().bind("[::]:0").advertise("127.0.0.1").start().unwrap();
+    let both = quick().bind("[::]:0").advertise("127.0.0.1:0").start().unwrap();
     let port = both.local_addr().port();
     assert_eq!(
         both.addr(),

@@ -61,9 +61,22 @@ pub fn entry_from_text(text: &str) -> Result<(&str, Value), String> {
     }
     let (key, value) = match key.strip_suffix(':') {
         Some(key) => (key, value_from_json(value)),
+        None if has_further_entry(value) => {
+            return Err(format!(
+                "{key}=… looks like several keys; give each in an argument of its own or in the \
+                 configuration file's [set] table, or put the value in double quotes if it is one"
+            ));
+        }
         None => (key, value_from_text(value)),
     };
     Ok((key, value.map_err(|error| format!("{key}=…: {error}"))?))
+}
+
+/// Whether a value that isn't JSON goes on with another `KEY=`, as in `web,rack=3`.
+fn has_further_entry(value: &str) -> bool {
+    let is_entry = |word: &str| word.starts_with(char::is_alphanumeric) && word.contains('=');
+    let words = value.split(|it: char| it.is_whitespace() || ",;".contains(it));
+    !value.starts_with(['"', '[', '{']) && words.skip(1).any(is_entry)
 }
 
 /// Converts a time to Unix milliseconds, rounding down.

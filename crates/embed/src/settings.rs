@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use grapevine::keyring::KeyFile;
-use grapevine::support::{hide_keys, resolve, with_port};
+use grapevine::support::{check_host, hide_keys, resolve, with_port};
 use grapevine::{Builder, Config, DEFAULT_PORT, Error, Value};
 use grapevine_service::{Pattern, Service, ServiceBuilder, ServiceConfig, port_above};
 
@@ -344,8 +344,8 @@ single!(f64, "X", |text| parsed(text, "a number"), shown);
 single!(bool, "BOOL", |text| parsed(&hide_keys(text).to_lowercase(), "true or false"), shown);
 single!(String, "NAME", |text| Ok(text.to_owned()), shown);
 single!(Option<String>, "NAME", |text| Ok(Some(text.to_owned())), Clone::clone);
-single!(SocketAddr, "ADDR", |text| resolve(text), shown);
-single!(Option<SocketAddr>, "ADDR", |text| resolve(text).map(Some), |addr| shown(addr.as_ref()?));
+single!(SocketAddr, "ADDR", address, shown);
+single!(Option<SocketAddr>, "ADDR", |text| address(text).map(Some), |addr| shown(addr.as_ref()?));
 single!(Option<KeyFile>, "FILE", |path| Ok(Some(KeyFile::new(path))), |file| {
     shown(&file.as_ref()?.path().display())
 });
@@ -358,6 +358,7 @@ list!(String, "HOST:PORT", |text| Ok(text.trim().to_owned()));
 list!(Pattern, "PATTERN", pattern);
 list!((String, Pattern), "HOST:PORT=PATTERN", |text| {
     let (addr, pin) = pair(text, "HOST:PORT=PATTERN, like 10.0.0.7:10201=role:api")?;
+    check_host(addr.trim())?;
     Ok((addr.trim().to_owned(), pattern(pin)?))
 });
 list!((String, Value), "KEY=VALUE", |text| {
@@ -371,6 +372,11 @@ fn shown(value: &impl fmt::Display) -> Option<String> {
 
 fn parsed<T: std::str::FromStr>(text: &str, expected: &str) -> Result<T, String> {
     text.trim().parse().map_err(|_| format!("{text:?} is not {expected}"))
+}
+
+fn address(text: &str) -> Result<SocketAddr, String> {
+    check_host(text)?;
+    resolve(text)
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
@@ -389,6 +395,25 @@ fn pair<'a>(text: &'a str, form: &str) -> Result<(&'a str, &'a str), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bare_port_is_no_address() {
+        for name in ["bind", "advertise", "listen", "listen_plain"] {
+            let error = Settings::default().set(name, "9100").unwrap_err().to_string();
+            assert!(error.contains("`9100` is neither a hostname nor an IP address"), "{error}");
+        }
+    }
+
+    #[test]
+    fn several_entries_in_one_text_are_refused() {
+        for text in ["a=1,b=2", "role=web, rack=3", "a=1 service/web=2", "a=1;b:=2", "a=,b=2"] {
+            let error = Settings::default().set("set", text).unwrap_err().to_string();
+            assert!(error.contains("looks like several keys"), "{error}");
+        }
+        for text in ["a=1,2", "a=b=c", r#"a="1,b=2""#, r#"a=["1,b=2"]"#, "a=-Xmx2g -Dlevel=3"] {
+            Settings::default().set("set", text).unwrap();
+        }
+    }
 
     #[test]
     fn each_setting_changes_its_own_field_only() {

@@ -1,7 +1,7 @@
 //! The nodes in this process, and functions that wait until all of them have seen a change.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -70,7 +70,7 @@ impl Cluster {
     /// Starts the next node. The first node is the seed for the rest.
     pub fn start_next(&mut self) -> Result<&Member, String> {
         let name = format!("node {}", self.members.len());
-        let mut builder = Node::builder().bind(SocketAddr::new(self.ip, 0)).initial("name", &name);
+        let mut builder = Node::builder().bind((self.ip, 0)).initial("name", &name);
         if let Some(seed) = self.members.first() {
             builder = builder.seed(seed.node.addr());
         }

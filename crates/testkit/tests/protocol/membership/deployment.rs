@@ -465,9 +465,12 @@ fn slow_newcomer(sim: &Sim, seed: &Node) -> Node {
 }
 
 #[test]
-fn addresses_without_a_port_work_as_in_the_other_languages() {
+fn addresses_are_given_as_for_a_socket() {
     let sim = unchecked_sim(1);
-    let address = |builder| sim.start(builder).unwrap().addr().to_string();
-    assert_eq!(address(Node::builder().bind("10.0.0.1")), "10.0.0.1:9000");
-    assert_eq!(address(Node::builder().bind("[fd00::1]")), "[fd00::1]:9000");
+    let node = sim.start(Node::builder().bind(("10.0.0.1", 9004))).unwrap();
+    assert_eq!(node.addr().to_string(), "10.0.0.1:9004");
+    for builder in [Node::builder().bind("9004"), Node::builder().advertise("10.0.0.1")] {
+        let error = sim.start(builder).unwrap_err().to_string();
+        assert!(error.contains("expected ADDRESS:PORT"), "{error}");
+    }
 }
