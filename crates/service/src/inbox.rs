@@ -76,6 +76,7 @@ impl Service {
     /// until it is closed. It still receives calls made by its own
     /// [`worker`](crate::CallOptions::worker), unless another inbox takes them, but is invisible to
     /// other callers and to calls to all.
+    #[doc(hidden)]
     pub fn worker_inbox(&self, capacity: usize, worker: u64) -> Inbox {
         self.inbox_with(Queue::new(capacity, Some(worker)))
     }
@@ -172,8 +173,7 @@ impl Inbox {
     }
 
     /// Stops accepting calls for `pattern`, or for all patterns if it is `None`. You can still read
-    /// and answer the calls that have already arrived. Passing `None` makes a
-    /// [`Service::worker_inbox`] drain.
+    /// and answer the calls that have already arrived.
     ///
     /// If no other inbox serves the pattern, it stays on offer for `linger` (at most a minute).
     /// During that time, calls wait for a new inbox, so a server can replace its workers without

@@ -78,13 +78,30 @@ pub struct CallOptions {
     /// The [ID](Context::id) of a call in an [`Inbox`](crate::Inbox) whose context to inherit, as
     /// with [`Call::context`]. If that call has already finished, this one times out immediately
     /// unless it is detached.
+    #[doc(hidden)]
     pub for_call: Option<u64>,
     /// The worker that makes the call, which can still reach its own
     /// [inboxes](crate::Service::worker_inbox) while they drain.
+    #[doc(hidden)]
     pub worker: Option<u64>,
 }
 
 impl CallOptions {
+    /// Takes the options that aren't set from `earlier`.
+    fn or(self, earlier: CallOptions) -> CallOptions {
+        CallOptions {
+            timeout: self.timeout.or(earlier.timeout),
+            idempotent: self.idempotent || earlier.idempotent,
+            shard: self.shard.or(earlier.shard),
+            to: self.to.or(earlier.to),
+            custom: self.custom.or(earlier.custom),
+            prior: self.prior || earlier.prior,
+            detached: self.detached || earlier.detached,
+            for_call: self.for_call.or(earlier.for_call),
+            worker: self.worker.or(earlier.worker),
+        }
+    }
+
     /// Applies the message's directives, and rejects conflicting options.
     fn take_directives(&mut self, directives: &mut Directives) -> Result<(), ActError> {
         self.timeout = self.timeout.into_iter().chain(directives.timeout).min();
@@ -128,7 +145,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Replaces the call's options with `options`.
+    /// Applies the options that are set in `options`, and keeps the others as they are.
     pub fn options(mut self, options: CallOptions) -> Self {
         if let Some(custom) = &options.custom {
             self.custom = object(serde_json::to_value(custom).unwrap_or_default());
@@ -136,7 +153,7 @@ impl<'a> Call<'a> {
         if let Some(id) = options.for_call {
             self.context = self.runtime.inboxes().iter().find_map(|inbox| inbox.context(id));
         }
-        Call { options, ..self }
+        Call { options: options.or(self.options), ..self }
     }
 
     /// Sets how long the call may take. If the pattern also contains a `timeout$` (in

@@ -144,6 +144,10 @@ fn a_nested_call_inherits_the_deadline_unless_it_is_detached() {
         caller.call("outer:1").timeout(Duration::from_secs(60)).send().unwrap();
     assert!(inherited < 60 && detached > 500, "{inherited} s, {detached} s");
 
+    let call = caller.call("inner:1").timeout(Duration::from_secs(600));
+    let [kept]: [u64; 1] = call.options(CallOptions::default()).send().unwrap();
+    assert!(kept > 500, "`options` has discarded the timeout, and left {kept} s");
+
     let mut options = CallOptions::default();
     options.for_call = Some(7);
     let ended = caller.call("inner:1").options(options.clone()).send::<Value>().unwrap_err();
