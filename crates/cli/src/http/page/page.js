@@ -3,7 +3,7 @@
 
 const $ = id => document.getElementById(id);
 const SIGNS = { joining: '◐', alive: '●', failed: '✕', left: '○' };
-const ORDER = ['failed', 'joining', 'left', 'alive'];
+const ORDER = ['failed', 'joining', 'alive', 'left'];
 const HEALTH = {
   joined: 'joined', alone: 'alone: no other known members', joining: 'joining: waiting for the cluster state',
   isolated: 'isolated: cannot reach any other member', leaving: 'leaving',
@@ -138,7 +138,7 @@ function drawMembers() {
     const label = ['suspected', 'duplicate'].find((flag) => member[flag]) ?? member.state;
     text.textContent = isOther ? `${label}, ${member.software}` : label;
     const zone = member.zone ? `zone ${member.zone}, ` : '';
-    more.textContent = `${self}${zone}${keyCount(member)}, for ${duration(member.since_ms)}`;
+    more.textContent = `${self}${zone}${member.state} for ${duration(member.since_ms)}, ${keyCount(member)}`;
     button.title = `${member.name}: ${label}, version ${member.software}, ${more.textContent}`;
     return item;
   });
@@ -322,6 +322,8 @@ async function update() {
   } catch (error) {
     $('problem').textContent = `No response from the agent (${error.message}). Retrying…`;
     $('problem').hidden = false;
+    $('health').textContent = 'no response';
+    $('health').className = 'bad';
   }
 }
 
