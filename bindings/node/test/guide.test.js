@@ -8,7 +8,7 @@ const { join } = require('node:path')
 const { test } = require('node:test')
 const { collect, defer, folder, start, until } = require('./support')
 
-test('the poller takes its share, and stops in a minority', async (t) => {
+test('the poller takes its share, and all jobs once it is alone', async (t) => {
   const guide = readFileSync(join(__dirname, '../README.md'), 'utf8')
   const [, source] = /## Dividing jobs.*?```js\n(.*?)```/s.exec(guide)
   const file = join(folder(), 'poller.mjs')
@@ -19,7 +19,7 @@ test('the poller takes its share, and stops in a minority', async (t) => {
   const output = collect(poller.stdout)
   const lastRound = () => output.join('').split('next round\n').at(-2)
 
-  await until('it has joined', async () => (await other.owners('job', { count: 2 })).length === 2)
+  await until('it has joined', async () => (await other.owners('job', { count: 2, withValues: { role: 'poller' } })).length === 2)
   let share = ''
   for (let number = 0; number < 60; number++) {
     const [owner] = await other.owners(`feed/${number}`)
@@ -27,6 +27,6 @@ test('the poller takes its share, and stops in a minority', async (t) => {
   }
   await until('it polls its share', () => lastRound() === share)
   await other.leave()
-  await until('it stops', () => lastRound() === '')
+  await until('it polls every job', () => lastRound().match(/polling/g)?.length === 60)
   assert.equal(poller.exitCode, null)
 })

@@ -4,7 +4,7 @@ import re
 from conftest import LOCAL, ROOT, until
 
 
-def test_poller_takes_its_share_and_stops_in_a_minority(program, other):
+def test_poller_takes_its_share_and_all_jobs_once_it_is_alone(program, other):
     guide = (ROOT / "bindings/python/README.md").read_text()
     source = re.search(r"## Dividing jobs.*?```python\n(.*?)```", guide, re.S)[1]
     other["role"] = "poller"
@@ -18,5 +18,5 @@ def test_poller_takes_its_share_and_stops_in_a_minority(program, other):
     jobs = [f"feed/{number}" for number in range(60)]
     until(lambda: next_round() == [job for job in jobs if not other.owners(job)[0].is_self])
     other.stop()
-    until(lambda: not next_round())
-    assert next_round() == [] and poller.poll() is None
+    until(lambda: next_round() == jobs)
+    assert next_round() == jobs and poller.poll() is None
