@@ -1,4 +1,4 @@
-//! The job runner, with 200 jobs and a singleton on five workers.
+//! The job runner, with 30 jobs (200 in a long run) and a singleton on five workers.
 
 #[allow(dead_code)]
 #[path = "../../../../../examples/jobs.rs"]
@@ -87,7 +87,8 @@ impl Cluster {
 fn each_cluster(scenario: impl Fn(&mut Cluster, [u8; 5])) {
     for seed in 1..=sized(1, 50) {
         println!("seed {seed}");
-        let jobs = (0..200).map(|job| format!("queue/{job}")).chain(["scheduler".into()]).collect();
+        let queues = (0..sized(30, 200)).map(|job| format!("queue/{job}"));
+        let jobs = queues.chain(["scheduler".into()]).collect();
         let rng = seeded_rng(seed);
         let mut cluster =
             Cluster { sim: unchecked_sim(seed), rng, jobs, processes: BTreeMap::new() };

@@ -70,7 +70,7 @@ impl Cluster {
 }
 
 fn each_cluster(limit: u64, window_secs: u64, scenario: impl Fn(&mut Cluster)) {
-    for seed in 1..=sized(2, 50) {
+    for seed in 1..=sized(1, 50) {
         println!("seed {seed}");
         let mut cluster = Cluster {
             sim: unchecked_sim(seed),
