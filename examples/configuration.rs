@@ -12,6 +12,7 @@ use std::{env, error::Error, io, thread, time::Duration};
 use grapevine::{Change, Node, SharedKeys};
 
 fn main() -> Result<(), Box<dyn Error>> {
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
     let args: Vec<String> = env::args().skip(1).collect();
     let [bind, seeds @ ..] = &args[..] else { return Err("usage: BIND [SEED]".into()) };
     // Add `.data_dir(...)` to keep the settings even if every member stops.

@@ -20,6 +20,7 @@ const KEY: &str = "service/web";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 fn main() -> Result<(), Box<dyn Error>> {
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
     let args: Vec<String> = env::args().skip(1).collect();
     let [bind, service, seeds @ ..] = &args[..] else {
         return Err("usage: BIND SERVICE [SEED]".into());

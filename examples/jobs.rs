@@ -23,7 +23,7 @@
 //! of jobs, with names of up to 240 bytes.
 //!
 //! Change the number of workers by one at a time, so that the old and new majorities overlap. To
-//! copy this file, you need the `signal-hook` crate.
+//! copy this file, you need the `env_logger` and `signal-hook` crates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -211,6 +211,7 @@ impl Jobs for Printer {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
     let is_ending = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, is_ending.clone())?;

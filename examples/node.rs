@@ -14,7 +14,7 @@ use grapevine::{Builder, Event, EventFilter, MemberFilter, Node};
 const HELP: &str = "commands: set KEY VALUE, get, peers, quit";
 
 fn main() {
-    env_logger::init();
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
     if let Err(error) = run() {
         eprintln!("error: {error}");
         process::exit(1);

@@ -12,6 +12,9 @@ use grapevine::{Change, Node, SharedKeys};
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn main() -> Result<(), Box<dyn Error>> {
+    // Show Grapevine's warnings.
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
+
     let args: Vec<String> = env::args().skip(1).collect();
     let [name, address, seeds @ ..] = &args[..] else {
         return Err("usage: NAME ADDRESS [SEED...]".into());

@@ -21,7 +21,8 @@
 //! The first address is the member's own, and the rest are its seeds. Every member is a seed, so
 //! that the others can restart while one is down.
 //!
-//! Type a client's name to make a request. To copy this file, you need the `signal-hook` crate.
+//! Type a client's name to make a request. Every member sees these names, so use account IDs and
+//! never API keys. To copy this file, you need the `env_logger` and `signal-hook` crates.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -151,10 +152,12 @@ fn serve(usage: &Mutex<Usage>) {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
     let args: Vec<String> = env::args().skip(1).collect();
     let [bind, seeds @ ..] = &args[..] else { return Err("usage: BIND [SEED...]".into()) };
     let node = Node::builder().bind(bind).seeds(seeds).start()?;
     let usage = Arc::new(Mutex::new(Usage::new(&node, 10, 60, UNIX_EPOCH.elapsed()?)?));
+    // Until now, there were no counts to hand over, so a signal could simply end a slow join.
     let is_ending = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, is_ending.clone())?;

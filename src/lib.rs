@@ -14,12 +14,16 @@
 //! use grapevine::Node;
 //! use std::time::Duration;
 //!
+//! env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
 //! let db = Node::builder().name("db").start()?;
 //! let web = Node::builder().name("web").seed(db.addr()).start()?;
 //! web.wait_joined(Duration::from_secs(10))?;
 //! # Ok::<(), grapevine::Error>(())
 //! ```
 //! These nodes use free ports on loopback. On real hosts, add `.bind("0.0.0.0:9000")`.
+//!
+//! Install a logger, such as `env_logger` here. A node reports trouble through the `log` crate, so
+//! without one you won't hear of a duplicate name, an unprotected port or a node that is cut off.
 //!
 //! # 2. Set a value
 //! A node writes only to its own map. Values can be of any serde type.

@@ -20,7 +20,9 @@ int main(int argc, char **argv) {
     const char *settings[] = {"bind", address, "listen", address,
                               argc > 3 ? "seed" : NULL, argc > 3 ? argv[3] : NULL, NULL};
     gv_node *node = gv_start(settings);
-    gv_changes *changes = node ? gv_watch(node, "service/") : NULL;
+    /* Until the node has joined, a watch lacks the other members' entries. */
+    int has_joined = node && gv_wait_joined(node, 60000) == 1;
+    gv_changes *changes = has_joined ? gv_watch(node, "service/") : NULL;
     gv_calls *calls = changes ? gv_offer(node, "role:time") : NULL;
     if (!calls || gv_set(node, "service/web", argc > 1 ? argv[1] : "10.0.0.7:80", 0) == -1) {
         fprintf(stderr, "%s\n", gv_error());

@@ -14,6 +14,7 @@ public class Daemon {
         Grapevine LIB = Native.load("grapevine", Grapevine.class);
 
         Pointer gv_start(String[] settings);
+        int gv_wait_joined(Pointer node, int timeout);
         String gv_addr(Pointer node);
         String gv_error();
         String gv_error_code();
@@ -45,7 +46,9 @@ public class Daemon {
         // JNA terminates the array with NULL.
         Pointer node = lib.gv_start(
                 args.length > 2 ? new String[] {"bind", bind, "seed", args[2]} : new String[] {"bind", bind});
-        Pointer changes = node == null ? null : lib.gv_watch(node, "service/");
+        // Until the node has joined, a watch lacks the other members' entries.
+        boolean hasJoined = node != null && lib.gv_wait_joined(node, 60_000) == 1;
+        Pointer changes = hasJoined ? lib.gv_watch(node, "service/") : null;
         if (changes == null || lib.gv_set(node, "service/web", args.length > 0 ? args[0] : "10.0.0.7:80", 0) < 0) {
             System.err.println(lib.gv_error());
             System.exit(1);

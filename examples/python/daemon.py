@@ -12,11 +12,12 @@ from grapevine import Node
 
 
 def main(service="10.0.0.7:80", bind="127.0.0.1:0", *seeds):
-    # An exception could interrupt a call that we have taken, so only make a note of the signal.
-    signals = []
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda number, _: signals.append(number))
     with Node(bind=bind, listen=bind, seed=list(seeds)) as node:
+        node.wait_joined(60)  # Until then, a watch lacks the other members' entries.
+        # An exception could interrupt a call that we have taken, so only make a note of the signal.
+        signals = []
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, lambda number, _: signals.append(number))
         changes = node.watch("service/")
         calls = node.offer("role:time")
         node["service/web"] = service

@@ -23,7 +23,7 @@
 //! that either can restart while the other is down.
 //!
 //! Type `KEY=VALUE` to write, `KEY` to read, and Ctrl-D to leave. To copy this file, you need the
-//! `serde` crate.
+//! `env_logger` and `serde` crates.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -186,6 +186,7 @@ impl State {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
     let args: Vec<String> = env::args().skip(1).collect();
     let [directory, listen, seeds @ ..] = &args[..] else {
         return Err("usage: DIRECTORY LISTEN [SEED...]".into());

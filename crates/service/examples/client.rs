@@ -24,7 +24,7 @@ struct Answer {
 }
 
 fn main() {
-    env_logger::init();
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
     if let Err(error) = run() {
         eprintln!("error: {error}");
         process::exit(1);

@@ -14,11 +14,17 @@ use std::time::Duration;
 use std::{env, error::Error, process, thread};
 
 use grapevine::Node;
-use grapevine_service::Service;
+use grapevine_service::{Failure, Service};
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
+fn work(_: Value) -> Result<Value, Failure> {
+    thread::sleep(Duration::from_millis(100));
+    Ok(json!({"done_by": process::id()}))
+}
+
 fn main() -> Result<(), Box<dyn Error>> {
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
     // Register the signals first, so that we don't miss a SIGTERM during startup.
     let is_ending = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
@@ -27,16 +33,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = env::args().skip(1).collect();
     let [listen, seeds @ ..] = &args[..] else { return Err("usage: LISTEN [SEED]".into()) };
     let service = Service::builder().listen(listen).gossip(Node::builder().seeds(seeds)).start()?;
-    service.add("role:work", |_: Value| {
-        thread::sleep(Duration::from_millis(100));
-        Ok(json!({"done_by": process::id()}))
-    })?;
 
     let mut is_up = false;
     while !is_ending.load(Ordering::SeqCst) {
         service.node().ensure_running()?;
-        // A rolling restart must not move on to the next instance before this one has joined.
+        // Take calls only after the join, which a rolling restart must wait for too.
         if !is_up && service.node().health().is_ready() {
+            service.add("role:work", work)?;
             println!("{} is up", service.node().addr());
             is_up = true;
         }

@@ -30,7 +30,7 @@ struct Answer {
 }
 
 fn main() {
-    env_logger::init();
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
     if let Err(error) = run() {
         eprintln!("error: {error}");
         process::exit(1);
@@ -38,11 +38,13 @@ fn main() {
 }
 
 fn run() -> Result<(), Box<dyn error::Error>> {
+    let service = configure(env::args().skip(1))?.pin("role:api").start()?;
+    service.wait_joined(Duration::from_secs(60))?;
+    // Until now, there were no calls to finish, so a signal could simply end a slow join.
     let is_ending = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, is_ending.clone())?;
     }
-    let service = configure(env::args().skip(1))?.pin("role:api").start()?;
     service.add("role:api,cmd:add", |numbers: Numbers| answer(numbers.left + numbers.right))?;
     service.add("role:api,cmd:mcl", |numbers: Numbers| answer(numbers.left * numbers.right))?;
     let addr = service.local_addr().ok_or("--listen is missing")?;

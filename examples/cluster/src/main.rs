@@ -36,7 +36,7 @@ const TTL: Duration = Duration::from_secs(1);
 const WATCHDOG: Duration = Duration::from_secs(29);
 
 fn main() -> ExitCode {
-    env_logger::init();
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
     let args = env::args_os().skip(1).map(|arg| arg.to_string_lossy().into_owned());
     let options = match Options::parse(args) {
         Ok(Some(options)) => options,

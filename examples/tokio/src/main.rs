@@ -23,6 +23,7 @@ async fn next(watch: &AsyncFd<Pollable<Watch>>) -> io::Result<Option<Change>> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
+    env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
     let node = Node::builder().seeds(env::args().skip(1)).start()?;
     // Recent versions of tokio prefer an `unsafe` constructor, in case the descriptor is closed
     // early. That can't happen here, because a `Pollable` owns its descriptor.
