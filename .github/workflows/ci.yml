@@ -11,6 +11,11 @@ on:
 permissions:
   contents: read
 
+# A new push cancels the run for the previous one, but never the weekly run.
+concurrency:
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: true
+
 jobs:
   readme:
     name: The README's commands
@@ -22,6 +27,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
+      - uses: Swatinem/rust-cache@v2
       - run: .ci/readme
         shell: bash
 
@@ -41,7 +47,21 @@ jobs:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
         if: matrix.stage != 'rust'
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.stage }}
       - run: .ci/run ${{ matrix.stage }}
+
+  fuzz:
+    name: The fuzz targets compile
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - uses: Swatinem/rust-cache@v2
+        with:
+          workspaces: lab/fuzz
+      - run: cargo check --locked --manifest-path lab/fuzz/Cargo.toml
 
   weekly:
     name: ${{ matrix.script }}
@@ -60,7 +80,7 @@ jobs:
           - .ci/restricted
           - .ci/run macos
           - .ci/systems
-          - cargo test --release -p grapevine-lab --bin papers
+          - cargo test --locked --release -p grapevine-lab --bin papers
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
@@ -69,4 +89,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: weekly-${{ strategy.job-index }}
       - run: ${{ matrix.script }}

@@ -12,6 +12,11 @@ on:
 permissions:
   contents: read
 
+# A trial run cancels the previous one. A release must never stop halfway.
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.ref_type != 'tag' }}
+
 env:
   REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
 
@@ -35,6 +40,11 @@ jobs:
       - uses: dtolnay/rust-toolchain@stable
         with:
           targets: ${{ matrix.target }}
+      # What we publish is built from the sources alone.
+      - uses: Swatinem/rust-cache@v2
+        if: github.ref_type != 'tag'
+        with:
+          key: ${{ matrix.target }}
       - uses: actions/setup-python@v6
         with:
           # The last version is the default.
