@@ -176,9 +176,12 @@ fn worker_in_a_crash_loop_keeps_no_job_waiting() {
 fn list_of_jobs_can_change_and_be_larger_than_a_value() {
     each_cluster(|cluster, workers| {
         cluster.jobs = (0..sized(300, 2_000)).map(|job| format!("{job:240}")).collect();
+        cluster.run_for(secs(2));
+        assert!(
+            cluster.processes.values().all(|it| it.running.is_empty()),
+            "an old job still runs"
+        );
         cluster.settles_on(&workers);
-        let mut running = cluster.processes.values().flat_map(|it| it.running.keys());
-        assert!(running.all(|job| cluster.jobs.contains(job)));
     });
 }
 
