@@ -24,8 +24,9 @@ SUBSCRIBER = 1
 BYSTANDER = 2
 SETTLING_SECONDS = 3
 IDLE_SECONDS = 5
-# Messages per second, and for how many seconds.
-LOADS = (2, 8), (20, 6), (200, 4)
+# Messages per second, and for how many seconds. Grapevine keeps a message for a minute, so the CPU
+# is measured after the last load, when it also pays for dropping them.
+LOADS = (2, 8), (20, 6), (200, 62)
 CALLS = 3_000
 PAYLOAD_BYTES = 100
 TIMEOUT_SECONDS = 30
@@ -243,9 +244,10 @@ def idle_cost(members):
 def messages(members):
     for rate, seconds in LOADS:
         count = rate * seconds
-        used = millicores(members, members[PUBLISHER].ask, "publish", rate, count)
+        members[PUBLISHER].ask("publish", rate, count)
         delays = members[SUBSCRIBER].ask("take_delays", count)
         yield f"{rate} messages/s: delay (ms)", spread(delays)
+    used = millicores(members, members[PUBLISHER].ask, "publish", rate, 5 * rate)
     label = f"{rate} messages/s: CPU"
     yield f"{label} per member (millicores)", number(statistics.mean(used))
     yield f"{label} of the publisher (millicores)", number(used[PUBLISHER])

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares Grapevine with etcd, Consul and NATS, and prints tables for BENCHMARKS.md.
 
-    lab/benches/servers.py PATH_TO_GRAPEVINE
+    lab/benches/servers.py [settings | topics] PATH_TO_GRAPEVINE
 
 It needs an otherwise idle Linux machine with `etcd`, `consul` and `nats-server` on PATH, and
 $TMPDIR on a real disk. The clusters run in a new network namespace.
@@ -159,6 +159,13 @@ class Grapevine(Cluster):
     def subscribe(self, client):
         client.do("subscribe", topic="t")
         return (json.loads(line).get("value", 0) for line in client.file)
+
+
+class RaisedLimits(Grapevine):
+    """A member may publish sixteen times as much as by default."""
+
+    def arguments(self, n):
+        return [*super().arguments(n), f"--limits-keys={2**20}", f"--send-budget={2**24}"]
 
 
 class Http(Cluster):
@@ -386,11 +393,12 @@ def topics(cluster):
     arrivals = cluster.subscribe(retry(lambda: cluster.connect(cluster.last)))
     stream = Stream(lambda text: cluster.publish(client, text), arrivals)
     yield from footprint(cluster)
-    for rate, seconds in (2, 10), (20, 5), (200, 2):
-        before = cluster.cpu()
-        delays, _, took = stream.run(rate, seconds)
-        millicores = (cluster.cpu() - before) / took * 1e3
-        yield f"{rate} messages/s: delay (ms)", spread(delays)
+    # Grapevine keeps a message for a minute, so only then does it also pay for dropping them.
+    for rate, seconds in (2, 10), (20, 5), (200, 62):
+        yield f"{rate} messages/s: delay (ms)", spread(stream.run(rate, seconds)[0])
+    before = cluster.cpu()
+    took = stream.run(rate, 5)[2]
+    millicores = (cluster.cpu() - before) / took * 1e3
     yield f"{rate} messages/s: CPU per member (millicores)", number(millicores)
     yield "A burst of 5,000 has arrived after (ms)", number(stream.run(1e9, 30, 5_000)[2] * 1e3)
     # This uses up what is left of Grapevine's allowance for bursts.
@@ -411,11 +419,15 @@ def compare(measure, size, systems):
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 2:
+    sections = sys.argv[1:-1] or ["settings", "topics"]
+    if len(sys.argv) < 2 or not set(sections) <= {"settings", "topics"}:
         sys.exit(__doc__)
     if "IN_NAMESPACE" not in os.environ:
         os.environ["IN_NAMESPACE"] = "1"
         os.execvp("unshare", ["unshare", "--map-root-user", "--net", sys.executable, *sys.argv])
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    compare(settings, 3, {"etcd": Etcd, "Consul": Consul, "Grapevine": Grapevine})
-    compare(topics, 5, {"NATS": Nats, "Grapevine": Grapevine})
+    if "settings" in sections:
+        compare(settings, 3, {"etcd": Etcd, "Consul": Consul, "Grapevine": Grapevine})
+    if "topics" in sections:
+        raised = {"Grapevine, raised limits": RaisedLimits}
+        compare(topics, 5, {"NATS": Nats, "Grapevine": Grapevine, **raised})
