@@ -2,10 +2,11 @@
 //!
 //! The command may contain a secret, so no message shows it.
 
-use std::io;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
+use std::{io, iter, thread};
 
 use grapevine::support::{SeedLookup, with_port};
 use grapevine::{Config, DEFAULT_PORT};
@@ -16,6 +17,7 @@ use crate::shell::{self, Groups};
 
 /// A cloud's CLI takes a few seconds, including its own retries.
 const TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_RESOLVERS: usize = 16;
 const MAX_OUTPUT_BYTES: usize = 1 << 20;
 
 /// Returns the seed for a node with these settings. Members have it in common if their commands are
@@ -99,12 +101,7 @@ impl SeedCommand {
     fn resolve(&self, seeds: Vec<String>, deadline: Instant) -> Result<Vec<SocketAddr>, String> {
         let mut addrs = Vec::new();
         let mut unresolved = None;
-        for seed in seeds {
-            let resolved = if Instant::now() < deadline {
-                seed.to_socket_addrs()
-            } else {
-                Err(io::ErrorKind::TimedOut.into())
-            };
+        for (seed, resolved) in resolve_all(seeds, deadline) {
             match resolved {
                 Ok(found) => addrs.extend(found),
                 Err(error) => {
@@ -135,6 +132,35 @@ impl SeedCommand {
             addr == self.own
         }
     }
+}
+
+/// Resolves hostnames side by side, so that one whose lookup times out doesn't hold up the others.
+fn resolve_all(
+    seeds: Vec<String>,
+    deadline: Instant,
+) -> BTreeMap<String, io::Result<Vec<SocketAddr>>> {
+    let is_hostname = |seed: &str| seed.parse::<SocketAddr>().is_err();
+    let hostnames = seeds.iter().filter(|seed| is_hostname(seed)).count();
+    let waiting = Mutex::new(seeds);
+    let results = Mutex::new(BTreeMap::new());
+    let work = || {
+        for seed in iter::from_fn(|| waiting.lock().pop()) {
+            let resolved = if is_hostname(&seed) && Instant::now() >= deadline {
+                Err(io::ErrorKind::TimedOut.into())
+            } else {
+                seed.to_socket_addrs().map(Vec::from_iter)
+            };
+            results.lock().insert(seed, resolved);
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 1..hostnames.min(MAX_RESOLVERS) {
+            // If a thread can't be started, the others do its share.
+            let _ = thread::Builder::new().spawn_scoped(scope, work);
+        }
+        work();
+    });
+    results.into_inner()
 }
 
 /// Returns a word as `HOST:PORT`. A hostname needs a port, which tells it from an error message.
@@ -194,6 +220,13 @@ mod tests {
     }
 
     #[test]
+    fn addresses_count_although_hostnames_have_used_up_the_time() {
+        let seeds = ["slow.invalid:1", "10.0.0.1:1"].map(String::from).to_vec();
+        let resolved = resolve_all(seeds, Instant::now());
+        assert!(resolved["slow.invalid:1"].is_err() && resolved["10.0.0.1:1"].is_ok());
+    }
+
+    #[test]
     fn pipeline_that_prints_nothing_shows_its_errors() {
         let error = look_up("ls /nowhere | cat", TIMEOUT).unwrap_err();
         assert!(error.contains("found no addresses: ls") && error.contains("/nowhere"), "{error}");
@@ -204,7 +237,7 @@ mod tests {
         // This name is too long for DNS, so no query leaves the host.
         let gone = format!("{}.invalid:1", "x".repeat(300));
         let found = look_up(&format!("echo 127.0.0.1 127.0.0.1:1 {gone}"), TIMEOUT);
-        assert_eq!(found.unwrap(), ["127.0.0.1:9000", "127.0.0.1:1"]);
+        assert_eq!(found.unwrap(), ["127.0.0.1:1", "127.0.0.1:9000"]);
         let error = look_up(&format!("echo 127.0.0.1 {gone}"), TIMEOUT).unwrap_err();
         assert!(error.contains("does not resolve"), "{error}");
     }
