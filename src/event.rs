@@ -313,15 +313,17 @@ impl EventFilter {
         Self::default()
     }
 
-    /// Selects only events of these kinds. [`Event::Stopped`] and [`Event::Missed`] are always
-    /// included.
+    /// Selects only events of these kinds, and of those from earlier calls. [`Event::Stopped`] and
+    /// [`Event::Missed`] are always included.
     #[must_use]
     pub fn kinds(mut self, kinds: impl IntoIterator<Item = EventKind>) -> Self {
-        self.kinds = Some(kinds.into_iter().collect());
+        self.kinds.get_or_insert_default().extend(kinds);
         self
     }
 
     /// Limits key events to keys that start with `prefix`. Other events are unaffected.
+    ///
+    /// A filter has one prefix, so this replaces an earlier one. For several, subscribe to each.
     #[must_use]
     pub fn key_prefix(mut self, prefix: impl Into<String>) -> Self {
         self.key_prefix = Some(prefix.into());
@@ -378,5 +380,16 @@ impl EventFilter {
         let key_fits =
             event.key().is_none_or(|key| key.starts_with(prefix) && is_listed(key, prefix));
         kind_fits && key_fits
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kinds_add_up() {
+        let filter = EventFilter::all().kinds([EventKind::Update]).kinds([EventKind::Delete]);
+        assert_eq!(filter.kinds, Some(vec![EventKind::Update, EventKind::Delete]));
     }
 }

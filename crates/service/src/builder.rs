@@ -62,9 +62,14 @@ impl ServiceBuilder {
     /// Unless you call [`Builder::bind`], the node gossips on the service's port plus one. If the
     /// service doesn't listen, the node picks a free port on 127.0.0.1, so you need
     /// [`Builder::bind`] to join members on other hosts.
+    ///
+    /// [`ServiceBuilder::start`] fails if you call this twice.
     #[must_use]
     pub fn gossip(mut self, settings: Builder) -> Self {
-        self.gossip = Some(settings);
+        if self.gossip.replace(settings).is_some() {
+            let problem = "it is given twice; put all of the node's settings in one builder";
+            self.first_error.get_or_insert(config("gossip", problem.to_owned()));
+        }
         self
     }
 

@@ -148,7 +148,7 @@ impl<'a> Call<'a> {
     /// Applies the options that are set in `options`, and keeps the others as they are.
     pub fn options(mut self, options: CallOptions) -> Self {
         if let Some(custom) = &options.custom {
-            self.custom = object(serde_json::to_value(custom).unwrap_or_default());
+            self = self.add_custom(object(serde_json::to_value(custom).unwrap_or_default()));
         }
         if let Some(id) = options.for_call {
             self.context = self.runtime.inboxes().iter().find_map(|inbox| inbox.context(id));
@@ -228,8 +228,16 @@ impl<'a> Call<'a> {
 
     /// Attaches an object such as `{"user": "anna"}` to the call, like Seneca's `custom$`. The
     /// handler can read it with [`Context::custom`], and any calls the handler makes inherit it.
-    pub fn custom(mut self, data: impl IntoMessage) -> Self {
-        self.custom = data.into_message().map(CallMessage::merged);
+    /// The fields of several objects are merged.
+    pub fn custom(self, data: impl IntoMessage) -> Self {
+        self.add_custom(data.into_message().map(CallMessage::merged))
+    }
+
+    fn add_custom(mut self, more: Result<Message, ActError>) -> Self {
+        self.custom = self.custom.and_then(|mut fields| {
+            fields.extend(more?);
+            Ok(fields)
+        });
         self
     }
 

@@ -157,6 +157,14 @@ fn a_nested_call_inherits_the_deadline_unless_it_is_detached() {
 }
 
 #[test]
+fn custom_data_adds_up() {
+    let service = first(server());
+    service.add("a:1", |_: Value| Ok(Context::current().unwrap().custom())).unwrap();
+    let call = service.call("a:1").custom(json!({"user": "anna"})).custom(json!({"tenant": 7}));
+    assert_eq!(call.send::<Value>().unwrap(), json!({"user": "anna", "tenant": 7}));
+}
+
+#[test]
 fn tell_all_reaches_every_provider_of_an_action() {
     let _others = with_others();
     let caller = first(server());
