@@ -298,10 +298,15 @@ pub fn resolve(addr: impl ToSocketAddrs) -> Result<SocketAddr, String> {
     }
 }
 
-/// Refuses `HOST` or `HOST:PORT` if the host is a bare port or an incomplete IP address. The
-/// system's resolver would read `9100` as 0.0.35.140, and `10.0.5` as 10.0.0.5.
+/// Refuses `HOST` or `HOST:PORT` if the host is missing, a bare port or an incomplete IP address.
+/// The system's resolver would read `9100` as 0.0.35.140, and `10.0.5` as 10.0.0.5.
 pub fn check_host(addr: &str) -> Result<(), String> {
     let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
+    if host.is_empty() && !addr.is_empty() {
+        return Err(format!(
+            "`{addr}` has no host; add one, or 0.0.0.0 to listen on all interfaces"
+        ));
+    }
     let is_number = !host.is_empty() && host.bytes().all(|it| it.is_ascii_digit() || it == b'.');
     if is_number && host.parse::<IpAddr>().is_err() {
         return Err(format!(
@@ -335,6 +340,7 @@ pub(crate) fn seed_with_port(seed: &str) -> Result<String, Error> {
         _ if seed.ends_with(&format!(":{DEFAULT_PORT}")) && whole != seed => {
             "is ambiguous; enclose an IPv6 address in brackets, like [::1]:9000"
         }
+        _ if seed.contains(',') => "looks like a list; give each seed separately",
         Ok(1..) if is_host || whole.parse::<SocketAddr>().is_ok() => return Ok(whole),
         _ => {
             "is not HOST or HOST:PORT; write it like node1.example:9000 or [::1]:9000, with a port \

@@ -66,7 +66,8 @@ impl Node {
 /// Logs the outcome of a leave whose caller gets no result, if shared keys may be lost.
 pub fn log_lost_writes(left: &Result<(), Error>) {
     if let Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) = left {
-        log::error!(target: Subject::Membership.target(), "while leaving: {error} ({})", error.code());
+        let code = error.code();
+        log::error!(target: Subject::Membership.target(), "while leaving: {error} ({code})");
     }
 }
 

@@ -59,12 +59,15 @@ pub fn entry_from_text(text: &str) -> Result<(&str, Value), String> {
     if is_key(text) {
         return Err("it looks like an encryption key, which belongs in a key file".to_owned());
     }
+    if key.trim() != key {
+        return Err(format!("the key {key:?} has spaces around it; write KEY=VALUE without any"));
+    }
     let (key, value) = match key.strip_suffix(':') {
         Some(key) => (key, value_from_json(value)),
         None if has_further_entry(value) => {
             return Err(format!(
-                "{key}=… looks like several keys; give each in an argument of its own or in the \
-                 configuration file's [set] table, or put the value in double quotes if it is one"
+                "{key}=… looks like several keys, but only one fits here; give each separately (the \
+                 agent takes several --set options), or put the value in double quotes if it is one"
             ));
         }
         None => (key, value_from_text(value)),
@@ -72,11 +75,14 @@ pub fn entry_from_text(text: &str) -> Result<(&str, Value), String> {
     Ok((key, value.map_err(|error| format!("{key}=…: {error}"))?))
 }
 
-/// Whether a value that isn't JSON goes on with another `KEY=`, as in `web,rack=3`.
+/// Whether a value that isn't JSON or markup has another `KEY=`, as in `web,rack=3`. One that
+/// starts that way too, such as `host=db port=5432`, is a list of its own.
 fn has_further_entry(value: &str) -> bool {
     let is_entry = |word: &str| word.starts_with(char::is_alphanumeric) && word.contains('=');
-    let words = value.split(|it: char| it.is_whitespace() || ",;".contains(it));
-    !value.starts_with(['"', '[', '{']) && words.skip(1).any(is_entry)
+    let mut words = value.split(|it: char| it.is_whitespace() || ",;".contains(it));
+    !value.starts_with(['"', '[', '{', '<'])
+        && !words.next().is_some_and(is_entry)
+        && words.any(is_entry)
 }
 
 /// Converts a time to Unix milliseconds, rounding down.

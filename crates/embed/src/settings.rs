@@ -401,6 +401,8 @@ mod tests {
         for name in ["bind", "advertise", "listen", "listen_plain"] {
             let error = Settings::default().set(name, "9100").unwrap_err().to_string();
             assert!(error.contains("`9100` is neither a hostname nor an IP address"), "{error}");
+            let error = Settings::default().set(name, ":9100").unwrap_err().to_string();
+            assert!(error.contains("has no host"), "{error}");
         }
     }
 
@@ -410,9 +412,12 @@ mod tests {
             let error = Settings::default().set("set", text).unwrap_err().to_string();
             assert!(error.contains("looks like several keys"), "{error}");
         }
-        for text in ["a=1,2", "a=b=c", r#"a="1,b=2""#, r#"a=["1,b=2"]"#, "a=-Xmx2g -Dlevel=3"] {
+        for text in
+            ["a=1,2", "a=host=db port=5432", r#"a="1,b=2""#, r#"a=["1,b=2"]"#, "a=-Xmx2g -Dlevel=3"]
+        {
             Settings::default().set("set", text).unwrap();
         }
+        assert!(Settings::default().set("set", "a = 1").is_err());
     }
 
     #[test]

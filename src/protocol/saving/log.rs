@@ -160,7 +160,7 @@ impl Log {
         let end = (file.len() - rest.len()) as u64;
         let has_torn_mark = marks.contains(&None);
         let has_torn_frame = rest.iter().any(|byte| *byte != 0);
-        // A mark is written once its frame is on the disk, so no crash tears it along with that frame.
+        // A mark is written once its frame is on the disk, so no crash tears the two together.
         let is_last_save_damaged = has_torn_mark && has_torn_frame && end == committed;
         if frames.is_empty() || end < committed || is_last_save_damaged {
             return Err(Unreadable::Damaged);

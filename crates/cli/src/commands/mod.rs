@@ -66,7 +66,8 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Find { prefix, key, client } => find(prefix, key, &client),
         Command::Keys { member, client } => show(&client, "keys", &[("peer", member.into())], keys),
         Command::Set { key, value, ttl, client } => {
-            let mut fields = vec![("key", key.as_str().into()), ("value", values::read(value)?)];
+            let mut fields =
+                vec![("key", key.as_str().into()), ("value", values::read_for(&key, value)?)];
             fields.extend(ttl.map(|ttl| ("ttl_ms", whole_milliseconds(ttl).into())));
             let mut agent = Client::connect(client.agent.control.as_deref())?;
             let reply = agent.exchange("set", &fields)?;

@@ -28,8 +28,8 @@ pub fn run(command: SharedCommand) -> Result<(), Failure> {
         SharedCommand::Set { key, value, ttl, args } => {
             let ttl_ms = ttl.map(whole_milliseconds);
             let fields = vec![
-                ("key", key.into()),
-                ("value", values::read(value)?),
+                ("key", key.as_str().into()),
+                ("value", values::read_for(&key, value)?),
                 ("ttl_ms", ttl_ms.into()),
             ];
             write("shared_set", fields, &args)
@@ -154,8 +154,10 @@ fn export(prefix: &str, allow_stale: bool, agent: &ControlArgs) -> Result<(), Fa
         return Err(refused(error));
     }
     let entries: Vec<ExportedEntry> = field_of(reply, "entries")?;
-    if entries.is_empty() {
-        Scope::Shared.explain_empty_list(&mut client, prefix);
+    if entries.is_empty() && !prefix.is_empty() {
+        return Err(Failure::Failed(format!(
+            "no shared key starts with {prefix:?}; to write a file, use `shared export > FILE`"
+        )));
     }
     let out = BufWriter::new(io::stdout().lock());
     Ok(backup::write(entries, unix_milliseconds(SystemTime::now()), out)?)

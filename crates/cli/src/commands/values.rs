@@ -40,6 +40,22 @@ pub fn read(args: ValueArgs) -> Result<Value, Failure> {
     }
 }
 
+/// Reads the value for a key, unless the two arguments look like `a=1 b=2`.
+pub fn read_for(key: &str, args: ValueArgs) -> Result<Value, Failure> {
+    // Base64 ends with `=`.
+    let is_entry = |text: &str| {
+        text.starts_with(char::is_alphanumeric) && text.trim_end_matches('=').contains('=')
+    };
+    if is_entry(key) && is_entry(&args.value) && !args.raw {
+        return Err(Failure::Usage(
+            "this looks like two keys; write KEY VALUE, use `grapevine update` for several of the \
+             agent's keys, or add --raw if the key does contain `=`"
+                .to_owned(),
+        ));
+    }
+    read(args)
+}
+
 /// Prints the value of a key.
 pub fn get(args: &GetArgs, scope: Scope, key: &str, peer: Option<&str>) -> Result<(), Failure> {
     let mut client = Client::connect(args.client.agent.control.as_deref())?;
