@@ -7,7 +7,6 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use grapevine::Node;
 use grapevine_service::{Context, Failure, Service, ServiceBuilder};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -66,8 +65,7 @@ struct Number {
 
 /// A service on the loopback interface with any port and a long timeout.
 pub fn settings() -> ServiceBuilder {
-    let gossip = Node::builder().bind("127.0.0.1:0");
-    Service::builder().gossip(gossip).listen("127.0.0.1:0").timeout(TIMEOUT).workers(256)
+    Service::builder().listen("127.0.0.1:0").timeout(TIMEOUT).workers(256)
 }
 
 impl TestService {
