@@ -316,9 +316,9 @@ impl EventFilter {
     /// Selects only events of these kinds, and of those from earlier calls. [`Event::Stopped`] and
     /// [`Event::Missed`] are always included.
     #[must_use]
-    pub fn kinds(mut self, kinds: impl IntoIterator<Item = EventKind>) -> Self {
-        self.kinds.get_or_insert_default().extend(kinds);
-        self
+    pub fn kinds(self, kinds: impl IntoIterator<Item = EventKind>) -> Self {
+        let kinds = self.kinds.into_iter().flatten().chain(kinds).collect();
+        EventFilter { kinds: Some(kinds), ..self }
     }
 
     /// Limits key events to keys that start with `prefix`. Other events are unaffected.
