@@ -45,6 +45,7 @@ fn restart_that_comes_before_the_failure_is_logged() {
     nodes[2].stop();
     sim.run_for(ms(100));
     sim.start(member("m2", 2)).unwrap().wait_joined(secs(5)).unwrap();
+    sim.run_for(secs(1));
     assert_eq!(count(&sim, &["INFO", "m2 (", "has restarted without leaving"]), 2);
 }
 
