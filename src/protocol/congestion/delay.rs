@@ -6,10 +6,13 @@
 //! is away, a longer route, a busy CPU or another program's traffic. Packet trains measure a link
 //! in the same way (Dovrolis, Ramanathan, Moore 2004).
 
+use std::mem;
 use std::time::Duration;
 
 use crate::instant::Instant;
 
+/// The shortest queue that counts as congestion (RFC 6817, section 2.5).
+pub(super) const TARGET_QUEUE: Duration = Duration::from_millis(100);
 /// The minimum rises only after samples from this many different seconds have all exceeded it.
 const SECONDS_PER_PERIOD: u8 = 5;
 
@@ -19,6 +22,8 @@ pub(super) struct DelayFilter {
     /// The latest samples, newest first. Their minimum is immune to a stray datagram.
     recent: [Duration; 3],
     last_arrival: Instant,
+    /// The time between the last two arrivals.
+    last_silence: Duration,
     /// The part of the latest sample that is neither distance nor this node's own queue.
     foreign: Duration,
 }
@@ -29,6 +34,7 @@ impl DelayFilter {
             min_rtt: WindowedMin::new(sample),
             recent: [sample; 3],
             last_arrival: arrival,
+            last_silence: Duration::ZERO,
             foreign: Duration::ZERO,
         }
     }
@@ -39,6 +45,10 @@ impl DelayFilter {
         self.recent = [sample, self.recent[0], self.recent[1]];
         let silence = arrival - self.last_arrival;
         self.last_arrival = self.last_arrival.max(arrival);
+        // One datagram between two long silences is no queue. Otherwise, the two datagrams of the
+        // smallest window could keep a longer route looking congested.
+        let earlier = mem::replace(&mut self.last_silence, silence);
+        let silence = if earlier.min(silence) > TARGET_QUEUE { earlier + silence } else { silence };
         // What a silence has added to the delay stays foreign until the delay falls again.
         let excess = sample - self.min_rtt();
         self.foreign = self.foreign.max(silence).min(excess);
@@ -121,6 +131,13 @@ mod tests {
         assert_eq!(own_queues([50, 90, 130, 170]), [0, 40, 80, 120]);
         assert_eq!(own_queues([300, 301, 302, 303]), [0, 1, 2, 3]);
         assert_eq!(own_queues([10, 11, 300, 301]), [0, 0, 1, 2]);
+    }
+
+    #[test]
+    fn datagrams_that_take_turns_on_a_longer_route_are_no_queue() {
+        let mut filter = DelayFilter::new(Instant::ZERO, ms(10));
+        let queues = [150, 300, 450].map(|at| filter.sample(Instant::ZERO + ms(at), ms(300)));
+        assert_eq!(queues, [ms(140), ms(0), ms(0)]);
     }
 
     #[test]

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use crate::protocol::congestion::delay::TARGET_QUEUE;
 use crate::protocol::wire::SAFE_DATAGRAM;
 
 /// The smallest window in bytes (RFC 9002, section 7.2).
@@ -21,8 +22,6 @@ const PROBING_GAIN: f32 = 0.5;
 const RECOVERY_GAIN: f32 = 2.0;
 /// The bytes per second that a link is assumed to carry, until it turns out to be slower.
 const ASSUMED_RATE: f32 = 24_000.0;
-/// The shortest queue that counts as congestion (RFC 6817, section 2.5).
-const TARGET_QUEUE: Duration = Duration::from_millis(100);
 
 /// Data that was on its way at the same time.
 #[derive(Clone, Copy, Debug, Default)]
