@@ -59,8 +59,9 @@ pub fn entry_from_text(text: &str) -> Result<(&str, Value), String> {
     if is_key(text) {
         return Err("it looks like an encryption key, which belongs in a key file".to_owned());
     }
-    if key.trim() != key {
-        return Err(format!("the key {key:?} has spaces around it; write KEY=VALUE without any"));
+    let name = key.strip_suffix(':').unwrap_or(key);
+    if name.trim() != name {
+        return Err(format!("the key {name:?} has spaces around it; write KEY=VALUE without any"));
     }
     let (key, value) = match key.strip_suffix(':') {
         Some(key) => (key, value_from_json(value)),
@@ -78,10 +79,16 @@ pub fn entry_from_text(text: &str) -> Result<(&str, Value), String> {
 /// Whether a value that isn't JSON or markup has another `KEY=`, as in `web,rack=3`. One that
 /// starts that way too, such as `host=db port=5432`, is a list of its own.
 fn has_further_entry(value: &str) -> bool {
-    let is_entry = |word: &str| word.starts_with(char::is_alphanumeric) && word.contains('=');
+    // A URL's query is no entry.
+    let is_entry = |word: &str| {
+        let is_name =
+            |name: &str| name.starts_with(char::is_alphanumeric) && !name.contains(['?', '&']);
+        word.split_once('=').is_some_and(|(name, _)| is_name(name))
+    };
     let mut words = value.split(|it: char| it.is_whitespace() || ",;".contains(it));
     !value.starts_with(['"', '[', '{', '<'])
-        && !words.next().is_some_and(is_entry)
+        // Base64 ends with `=`.
+        && !words.next().is_some_and(|word| is_entry(word.trim_end_matches('=')))
         && words.any(is_entry)
 }
 

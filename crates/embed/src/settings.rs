@@ -408,16 +408,32 @@ mod tests {
 
     #[test]
     fn several_entries_in_one_text_are_refused() {
-        for text in ["a=1,b=2", "role=web, rack=3", "a=1 service/web=2", "a=1;b:=2", "a=,b=2"] {
+        for text in [
+            "a=1,b=2",
+            "role=web, rack=3",
+            "a=1 service/web=2",
+            "a=1;b:=2",
+            "a=,b=2",
+            "url=http://host/?x=1,role=web",
+            "token=YWI=,role=web",
+        ] {
             let error = Settings::default().set("set", text).unwrap_err().to_string();
             assert!(error.contains("looks like several keys"), "{error}");
         }
-        for text in
-            ["a=1,2", "a=host=db port=5432", r#"a="1,b=2""#, r#"a=["1,b=2"]"#, "a=-Xmx2g -Dlevel=3"]
-        {
+        for text in [
+            "a=1,2",
+            "a=host=db port=5432",
+            r#"a="1,b=2""#,
+            r#"a=["1,b=2"]"#,
+            "a=-Xmx2g -Dlevel=3",
+            "url=https://host/?fields=id,name&limit=10",
+            "dn=ldap://host/dc=example,dc=com",
+        ] {
             Settings::default().set("set", text).unwrap();
         }
-        assert!(Settings::default().set("set", "a = 1").is_err());
+        for text in ["a = 1", "a := 1"] {
+            assert!(Settings::default().set("set", text).is_err());
+        }
     }
 
     #[test]
