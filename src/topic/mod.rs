@@ -67,7 +67,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(5);
 /// of [`Limits::keys`](crate::config::Limits::keys) and of
 /// [`Limits::map_bytes`](crate::config::Limits::map_bytes). By default that is 16,384 messages or
 /// 16 MiB, beyond which the oldest make way before their 60 seconds are up. After a burst, a sender
-/// is paced to 2,048 messages or 256 KiB per second by default.
+/// is paced to 2,048 messages or 256 KiB per second by default. An expired message frees its room
+/// within a second.
 #[derive(Clone, Debug)]
 pub struct Topic {
     node: Node,

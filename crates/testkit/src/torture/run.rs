@@ -16,7 +16,7 @@ use crate::torture::excuse::Excuse;
 use crate::torture::own_events::OwnEvents;
 use crate::torture::plan::Fault;
 use crate::torture::shared_keys::{Holdings, SharedUser, Write};
-use crate::torture::sharing::Outages;
+use crate::torture::sharing::{MESSAGE_PREFIX, Outages};
 use crate::torture::tables::{EventTable, Incidents, WatchTable};
 use crate::torture::topics::{Publication, TopicUser};
 use crate::torture::{Outcome, Torture, write_loop};
@@ -229,6 +229,16 @@ impl Process {
     /// The number of values in its own map under a prefix, which may be reserved.
     pub(super) fn own_values(&self, prefix: &str) -> usize {
         with_core(&self.node, |core, now| core.members().own().map().readable(prefix, now).count())
+    }
+
+    /// The number of its own keys that count toward `limits.keys`. An expired message does until it
+    /// is removed, within a second.
+    pub(super) fn live_keys(&self) -> usize {
+        with_core(&self.node, |core, now| {
+            let own = core.members().own().map();
+            let messages = |at| own.readable(MESSAGE_PREFIX, at).count();
+            own.readable("", now).count() - messages(now) + messages(now - Duration::from_secs(1))
+        })
     }
 
     /// Its send budget in bytes per second.

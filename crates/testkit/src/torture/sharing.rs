@@ -21,7 +21,7 @@ const POLL: Duration = Duration::from_millis(200);
 /// The ordinary workload of a run can exceed a send budget of fewer bytes per second.
 const SMALL_BUDGET: f64 = 100_000.0;
 /// The reserved keys under which a process keeps its messages.
-const MESSAGE_PREFIX: &str = "grapevine/message/";
+pub(super) const MESSAGE_PREFIX: &str = "grapevine/message/";
 
 /// How the applications of a run use shared keys and topics.
 #[derive(Clone, Copy, Debug, PartialEq)]

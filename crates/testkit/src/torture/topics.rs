@@ -102,7 +102,7 @@ impl Run<'_> {
         let Err(error) = result else { return };
         let is_justified = match error {
             Error::MapFull { .. } => {
-                self.processes[id].own_values("") >= self.torture.deployment.config.limits.keys
+                self.processes[id].live_keys() >= self.torture.deployment.config.limits.keys
             }
             Error::Overloaded { .. } => {
                 self.count(Operation::PublishTooFast);
