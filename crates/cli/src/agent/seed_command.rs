@@ -134,7 +134,8 @@ impl SeedCommand {
     }
 }
 
-/// Resolves hostnames side by side, so that one whose lookup times out doesn't hold up the others.
+/// Resolves hostnames side by side, so that a few whose lookups time out don't use up the others'
+/// time. It still waits for the slowest.
 fn resolve_all(
     seeds: Vec<String>,
     deadline: Instant,

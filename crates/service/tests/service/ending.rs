@@ -392,13 +392,13 @@ fn closing_races_with_added_actions() {
     }
 }
 
-/// A node advertises a single service. A second one would overwrite the advertisement.
 #[test]
 fn second_set_of_gossip_settings_is_refused() {
     let twice = Service::builder().gossip(calm().cluster("shop")).gossip(calm()).start();
     assert!(matches!(twice, Err(Error::Config { setting: "gossip", .. })), "{twice:?}");
 }
 
+/// A node advertises a single service. A second one would overwrite the advertisement.
 #[test]
 fn a_node_has_one_service_that_listens() {
     let _others = with_others();

@@ -303,6 +303,7 @@ impl Requests {
         if self.answer.count == 0 && is_postponed {
             pending.sent = now - offset - path_state.min_rtt();
         }
+        // The delay of an overtaken datagram would make a link that reorders look congested.
         let is_in_order = usize::from(fragment.sequence) >= self.answer.sent;
         if is_in_order {
             // The server may not keep to the gap, so allowing for it mustn't lower `min_rtt`.
