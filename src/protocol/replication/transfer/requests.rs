@@ -488,9 +488,10 @@ impl Requests {
         }
     }
 
-    /// Whether part of the last answer is missing, and the server hasn't promised to send it later.
+    /// Whether part of the last answer is missing, and the server hasn't refused it or put it off.
     pub(super) fn has_timed_out(&self) -> bool {
-        !self.answer.is_whole() && !self.answer.is_expected && !self.is_queued()
+        let Answer { is_refused, is_expected, .. } = self.answer;
+        !self.answer.is_whole() && !is_refused && !is_expected && !self.is_queued()
     }
 
     /// Whether the last request is still waiting for a busy server.
@@ -573,13 +574,14 @@ mod tests {
     }
 
     #[test]
-    fn rejected_request_leaves_the_window_to_others() {
+    fn rejected_request_leaves_the_window_to_others_and_is_no_timeout() {
         let cx = &mut Context::with_peers(0);
         let requests = &mut Requests::default();
         let (id, _) = requests.begin(cx, cx.me(), 10);
         assert_eq!(Requests::room(cx, cx.me()), 0);
         requests.rejected(cx, id);
         assert_eq!(Requests::room(cx, cx.me()), 10);
+        assert!(!requests.has_timed_out());
     }
 
     #[test]
