@@ -223,7 +223,7 @@ pub use value::{IntoValue, Key, Value};
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::instant::Instant;
+    pub use crate::instant::{AwakeInstant, Instant};
     pub use crate::protocol::{
         Core, LogLine, Output, SharedChange, detector::*, state::*, wire::*,
     };

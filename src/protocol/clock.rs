@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::instant::Instant;
+use crate::instant::{AwakeInstant, Instant};
 
 /// How late a timer must fire to count as a pause. Shorter delays are normal on a busy machine.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
@@ -19,7 +19,7 @@ pub(super) struct AwakeClock {
     last_entry: Instant,
     paused: Duration,
     /// The end of the last long pause, on this clock.
-    resumed: Option<Instant>,
+    resumed: Option<AwakeInstant>,
 }
 
 impl AwakeClock {
@@ -58,13 +58,13 @@ impl AwakeClock {
     }
 
     /// The time on this clock.
-    pub(super) fn at(&self, now: Instant) -> Instant {
-        now - self.paused
+    pub(super) fn at(&self, now: Instant) -> AwakeInstant {
+        AwakeInstant::from_micros(now.as_micros()) - self.paused
     }
 
     /// When this clock will show `awake`, if there is no further pause.
-    pub(super) fn when(&self, awake: Instant) -> Instant {
-        awake + self.paused
+    pub(super) fn when(&self, awake: AwakeInstant) -> Instant {
+        Instant::from_micros(awake.as_micros()) + self.paused
     }
 }
 
@@ -114,7 +114,8 @@ mod tests {
             None,
             "a second timer was late for the same reason"
         );
-        assert_eq!((clock.at(at(5_001)), clock.when(at(2_001))), (at(2_001), at(5_001)));
+        let awake = clock.at(at(5_001));
+        assert_eq!((awake.as_micros(), clock.when(awake)), (2_001_000, at(5_001)));
         assert_eq!(clock.enter(at(6_010), at(6_000)), None, "a busy machine");
     }
 

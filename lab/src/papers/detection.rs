@@ -4,7 +4,7 @@
 use std::f64::consts::LN_10;
 use std::time::Duration;
 
-use grapevine::internals::Instant;
+use grapevine::internals::AwakeInstant;
 use grapevine::internals::{Detector, Parameters, Tuning};
 use plotters::prelude::{IntoLogRange, SeriesLabelPosition::UpperRight};
 use rayon::prelude::*;
@@ -54,7 +54,7 @@ fn run(form: &Form, arrivals: &[u64]) -> Performance {
     for pair in arrivals.windows(2) {
         let timeout = match form {
             Form::Normal(_) => {
-                detector.heartbeat(Instant::from_micros(pair[0]), &parameters);
+                detector.heartbeat(AwakeInstant::from_micros(pair[0]), &parameters);
                 detector.timeout(&parameters)
             }
             Form::Exponential => Duration::from_secs_f64(8.0 * LN_10 * mean_interval),

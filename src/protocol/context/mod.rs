@@ -13,9 +13,9 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use crate::config::Config;
-use crate::instant::Instant;
+use crate::instant::{AwakeInstant, Instant};
 use crate::member::PeerAddr;
-use crate::protocol::clock::Limiter;
+use crate::protocol::clock::{AwakeClock, Limiter};
 use crate::protocol::congestion::bursts::Bursts;
 use crate::protocol::congestion::{Delays, PathState, PathStates, RttEstimator};
 use crate::protocol::context::departures::Departures;
@@ -100,7 +100,7 @@ pub(crate) struct Context {
     pub(crate) table: Table,
     pub(crate) now: Instant,
     /// The current time on the awake clock, which stops during pauses.
-    pub(crate) awake: Instant,
+    pub(crate) awake: AwakeInstant,
     /// The wall clock at [`Instant::ZERO`], in milliseconds since 1970.
     pub(crate) epoch_ms: u64,
     /// How far the wall clock has been adjusted since then.
@@ -154,7 +154,7 @@ impl Context {
             members,
             table: Table::default(),
             now,
-            awake: now,
+            awake: AwakeClock::new(now).at(now),
             epoch_ms: 0,
             clock_adjustment_ms: 0,
             readiness: Readiness::Searching,

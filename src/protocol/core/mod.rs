@@ -24,7 +24,7 @@ use fastrand::Rng;
 
 use crate::config::Config;
 use crate::error::Error;
-use crate::instant::Instant;
+use crate::instant::{AwakeInstant, Instant};
 use crate::member::{Name, PeerAddr};
 use crate::protocol::admission::{Admission, Admitted};
 use crate::protocol::clock::{AwakeClock, Limiter};
@@ -250,17 +250,16 @@ impl Core {
         if self.has_left() {
             return next_expiry;
         }
-        // The detector's deadlines are on the awake clock, which stops during pauses.
-        let next_check = earliest([self.observers.next_deadline(), self.next_failure()]);
         earliest([
             Some(next_expiry),
-            Some(self.clock.when(next_check)),
+            self.observers.next_deadline().map(|due| self.clock.when(due)),
+            self.next_failure().map(|due| self.clock.when(due)),
             self.layers.next_deadline(),
         ])
     }
 
     /// Suspicions are frozen while this node is isolated, because no refutation can reach it.
-    fn next_failure(&self) -> Option<Instant> {
+    fn next_failure(&self) -> Option<AwakeInstant> {
         if self.isolation.is_isolated() {
             self.isolation.next_deadline()
         } else {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::event::Event;
-use crate::instant::Instant;
+use crate::instant::AwakeInstant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::detector::suspicion::round_with;
@@ -15,20 +15,19 @@ use crate::protocol::membership;
 /// a limit, because the kernel's drop counter includes junk that anyone can send.
 const MAX_EXCUSE: u32 = 10;
 
-/// Tracks whether this node is hearing from anyone. Times are on the awake clock, which stops
-/// during pauses.
+/// Tracks whether this node is hearing from anyone.
 #[derive(Debug, Default)]
 pub(crate) struct Isolation {
     /// When the last datagram arrived.
-    last_heard: Option<Instant>,
+    last_heard: Option<AwakeInstant>,
     last_sender: Option<PeerAddr>,
     /// The most recent sender from outside this node's zone.
     other_zone_sender: Option<PeerAddr>,
     is_isolated: bool,
     /// When all peers are reported as failed.
-    deadline: Option<Instant>,
+    deadline: Option<AwakeInstant>,
     /// The start of the last series of dropped datagrams.
-    dropping_since: Option<Instant>,
+    dropping_since: Option<AwakeInstant>,
 }
 
 impl Isolation {
@@ -36,7 +35,7 @@ impl Isolation {
         self.is_isolated
     }
 
-    pub(super) fn last_heard(&self) -> Option<Instant> {
+    pub(super) fn last_heard(&self) -> Option<AwakeInstant> {
         self.last_heard
     }
 
@@ -69,7 +68,7 @@ impl Isolation {
     }
 
     /// Notes that the OS has dropped datagrams. Returns whether silent peers get another chance.
-    pub(crate) fn excuses_silence(&mut self, awake: Instant, interval: Duration) -> bool {
+    pub(crate) fn excuses_silence(&mut self, awake: AwakeInstant, interval: Duration) -> bool {
         let longest = interval * MAX_EXCUSE;
         // Once the excuse has run out, the same amount of time must pass before it applies again.
         let since = match self.dropping_since {
@@ -104,7 +103,7 @@ impl Isolation {
         );
     }
 
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<AwakeInstant> {
         self.deadline
     }
 

@@ -13,7 +13,7 @@ mod tests;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::instant::Instant;
+use crate::instant::AwakeInstant;
 use crate::protocol::detector::gauss;
 use crate::protocol::detector::tuning::Tuning;
 
@@ -63,8 +63,8 @@ pub struct Detector {
     sum: u64,
     sum_of_squares: u128,
     /// The last sign of life.
-    last: Option<Instant>,
-    last_heartbeat: Option<Instant>,
+    last: Option<AwakeInstant>,
+    last_heartbeat: Option<AwakeInstant>,
 }
 
 impl Detector {
@@ -72,7 +72,7 @@ impl Detector {
     ///
     /// The first heartbeat seeds the window with two plausible intervals. An interval longer than
     /// `max_sample` is treated as an outage and ignored.
-    pub fn heartbeat(&mut self, at: Instant, parameters: &Parameters) {
+    pub fn heartbeat(&mut self, at: AwakeInstant, parameters: &Parameters) {
         if self.window.is_empty() {
             for factor in [1.0 - LIKELY_DEVIATION, 1.0 + LIKELY_DEVIATION] {
                 self.record(parameters.expected * factor, parameters);
@@ -90,7 +90,7 @@ impl Detector {
     }
 
     /// Notes a sign of life between two heartbeats, which says nothing about their rhythm.
-    pub fn alive(&mut self, at: Instant) {
+    pub fn alive(&mut self, at: AwakeInstant) {
         self.last = self.last.max(Some(at));
     }
 
@@ -102,7 +102,7 @@ impl Detector {
     /// Returns φ at `now`. A φ of 1 means that a live peer stays silent this long once in 10
     /// intervals, and 8 means once in 100 million. The result is 0 before the first heartbeat, and
     /// never negative, infinite or NaN.
-    pub fn phi(&self, now: Instant, parameters: &Parameters) -> f64 {
+    pub fn phi(&self, now: AwakeInstant, parameters: &Parameters) -> f64 {
         let Some(last) = self.last else { return 0.0 };
         let silence = micros(now - last) as f64;
         let Moments { mean, std_dev } = self.limited_moments(parameters);
@@ -117,12 +117,12 @@ impl Detector {
     }
 
     /// When φ reaches the threshold if the peer stays silent. `None` before the first heartbeat.
-    pub fn suspect_at(&self, parameters: &Parameters) -> Option<Instant> {
+    pub fn suspect_at(&self, parameters: &Parameters) -> Option<AwakeInstant> {
         self.last.map(|last| last + self.timeout(parameters))
     }
 
     /// The time of the last sign of life.
-    pub fn last(&self) -> Option<Instant> {
+    pub fn last(&self) -> Option<AwakeInstant> {
         self.last
     }
 

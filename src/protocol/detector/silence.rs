@@ -4,7 +4,7 @@ use std::fmt::{self, Write};
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::instant::Instant;
+use crate::instant::AwakeInstant;
 use crate::member::PeerAddr;
 use crate::protocol::congestion::ACCESS_LINK_RTT;
 use crate::protocol::detector::phi::{Detector, Parameters};
@@ -34,7 +34,7 @@ const QUEUE_INTERVALS: u32 = 2;
 #[derive(Debug, Default)]
 pub(super) struct Silence {
     /// When this node began to observe the current generation.
-    since: Instant,
+    since: AwakeInstant,
     /// The counter in the last heartbeat. 0 before the first one.
     counter: u64,
     detector: Detector,
@@ -52,7 +52,7 @@ pub(super) struct Silence {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SignOfLife {
     pub(super) counter: u64,
-    pub(super) at: Instant,
+    pub(super) at: AwakeInstant,
     pub(super) kind: Sign,
 }
 
@@ -106,7 +106,7 @@ pub(super) enum Verdict {
 }
 
 impl Silence {
-    pub(super) fn begin(since: Instant, extra_timeout: Duration) -> Self {
+    pub(super) fn begin(since: AwakeInstant, extra_timeout: Duration) -> Self {
         Silence { since, extra_timeout, ..Silence::default() }
     }
 
@@ -120,8 +120,8 @@ impl Silence {
     pub(super) fn probed(
         &mut self,
         timeouts: &Timeouts,
-        awake: Instant,
-        last_heard: Option<Instant>,
+        awake: AwakeInstant,
+        last_heard: Option<AwakeInstant>,
         is_observer_joining: bool,
     ) -> (Audience, Verdict) {
         self.is_observer_joining = is_observer_joining;
@@ -162,7 +162,7 @@ impl Silence {
     /// Unless that [ends](Silence::is_ended_by) the silence, it confirms it.
     pub(super) fn second_opinion(
         &mut self,
-        awake: Instant,
+        awake: AwakeInstant,
         from: PeerAddr,
         report: &Report,
     ) -> Option<SignOfLife> {
@@ -208,7 +208,7 @@ impl Silence {
     }
 
     /// Ends the silence because the member has refuted a report.
-    pub(super) fn refuted(&mut self, awake: Instant, extra_timeout: Duration) {
+    pub(super) fn refuted(&mut self, awake: AwakeInstant, extra_timeout: Duration) {
         self.detector.alive(awake);
         self.extra_timeout = extra_timeout;
         self.excused();
@@ -221,7 +221,7 @@ impl Silence {
     }
 
     /// Describes the silence so far, for the log.
-    pub(super) fn evidence(&self, awake: Instant, members: &Members) -> String {
+    pub(super) fn evidence(&self, awake: AwakeInstant, members: &Members) -> String {
         let mut text =
             format!("silent for {:.1?} despite {} probes", self.length(awake), self.probes.count);
         if self.opinions.is_empty() {
@@ -234,7 +234,7 @@ impl Silence {
     }
 
     /// Says why the next probe is due, for the log.
-    pub(super) fn reason_to_probe(&self, awake: Instant) -> String {
+    pub(super) fn reason_to_probe(&self, awake: AwakeInstant) -> String {
         let Probes { count, last, .. } = self.probes;
         if count == 0 {
             return format!("no heartbeat for {:.1?}", self.length(awake));
@@ -244,7 +244,7 @@ impl Silence {
         format!("no answer to probe {count} within {:.1?}, which allows for {rtt}", awake - last)
     }
 
-    pub(super) fn length(&self, awake: Instant) -> Duration {
+    pub(super) fn length(&self, awake: AwakeInstant) -> Duration {
         awake - self.detector.last().unwrap_or(self.since)
     }
 
@@ -280,7 +280,7 @@ impl Silence {
         self.distance
     }
 
-    pub(super) fn asked_others(&self) -> Option<Instant> {
+    pub(super) fn asked_others(&self) -> Option<AwakeInstant> {
         self.probes.asked_others
     }
 }
@@ -288,8 +288,8 @@ impl Silence {
 /// The probes sent to a member since its last sign of life.
 #[derive(Clone, Copy, Debug, Default)]
 struct Probes {
-    first: Instant,
-    last: Instant,
+    first: AwakeInstant,
+    last: AwakeInstant,
     count: u8,
     /// The number of consecutive probes after which this node heard from no one at all.
     unheard: u8,
@@ -298,8 +298,8 @@ struct Probes {
     /// Whether another member has answered from afar, so that the way out of this network is open.
     is_way_open: bool,
     /// When other members were first asked, and when the first of them answered.
-    asked_others: Option<Instant>,
-    others_answered: Option<Instant>,
+    asked_others: Option<AwakeInstant>,
+    others_answered: Option<AwakeInstant>,
 }
 
 impl Probes {
@@ -340,7 +340,7 @@ impl Timeouts {
     }
 
     /// When the next probe or the report is due.
-    pub(super) fn due(&self, silence: &Silence) -> Instant {
+    pub(super) fn due(&self, silence: &Silence) -> AwakeInstant {
         let Probes { last, count, is_confirmed, .. } = silence.probes;
         if count == 0 {
             return silence.detector.suspect_at(&self.probe).unwrap_or(silence.since);
@@ -358,7 +358,7 @@ impl Timeouts {
     ///
     /// A member that has never answered gets a head start. While a cluster is starting, observers
     /// change constantly and answers are slow, and indirect probes would only add to the load.
-    fn asks_others_from(&self, silence: &Silence) -> Instant {
+    fn asks_others_from(&self, silence: &Silence) -> AwakeInstant {
         let head_start = self.first / 3 + self.first_delay(silence);
         if silence.counter == 0 { silence.since + head_start } else { silence.since }
     }
@@ -368,7 +368,7 @@ impl Timeouts {
     /// single lost heartbeat would make it fail. If only nearby members answer, a queue may be
     /// holding up the rest, so it gets another interval. The wait for a first heartbeat is longer
     /// anyway.
-    pub(super) fn reports_at(&self, silence: &Silence) -> Instant {
+    pub(super) fn reports_at(&self, silence: &Silence) -> AwakeInstant {
         let Probes { first, is_confirmed, is_way_open, .. } = silence.probes;
         let distance = silence.distance.unwrap_or_default();
         let may_be_queued = silence.counter > 0 && distance > ACCESS_LINK_RTT && !is_way_open;
@@ -381,7 +381,7 @@ impl Timeouts {
     }
 
     /// When φ reaches the threshold, or the first heartbeat is overdue.
-    pub(super) fn fails_at(&self, silence: &Silence) -> Instant {
+    pub(super) fn fails_at(&self, silence: &Silence) -> AwakeInstant {
         let first = || silence.since + self.first + self.first_delay(silence);
         silence.detector.suspect_at(&self.failure).unwrap_or_else(first)
     }
@@ -408,7 +408,7 @@ mod tests {
         let timeouts = Timeouts::new(&Config::default());
         let distance = Some(Duration::from_millis(distance_ms));
         let mut silence = Silence { distance, counter: 200, ..Silence::default() };
-        let mut last = Instant::ZERO;
+        let mut last = AwakeInstant::ZERO;
         for _ in 0..silence.counter {
             last = last + timeouts.interval;
             silence.detector.heartbeat(last, &timeouts.failure);
@@ -427,8 +427,8 @@ mod tests {
         assert_eq!(times(80), [3_280, 2_980, 1_980]);
         assert_eq!(times(1_500), [4_154; 3]);
 
-        let last = Instant::ZERO + Duration::from_secs(9);
-        let unanswered = Probes { asked_others: Some(Instant::ZERO), last, ..alone };
+        let last = AwakeInstant::ZERO + Duration::from_secs(9);
+        let unanswered = Probes { asked_others: Some(AwakeInstant::ZERO), last, ..alone };
         assert_eq!([1, 80].map(|it| time_to_report(it, unanswered)), [2_280, 5_154]);
     }
 }

@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use crate::instant::Instant;
+use crate::instant::AwakeInstant;
 use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::Context;
@@ -35,18 +35,18 @@ const LONGEST_RTT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 struct Suspicion {
     peer: PeerAddr,
-    began: Instant,
+    began: AwakeInstant,
     /// The end of the current round or extension.
-    due: Instant,
+    due: AwakeInstant,
     rounds: u32,
     /// How many times this node has asked the suspect. `None` while it leaves that to other
     /// members.
     asked: Option<u32>,
     /// When the last round ended. Extensions count from here, so they don't add up.
-    rounds_ended: Option<Instant>,
+    rounds_ended: Option<AwakeInstant>,
     /// When the suspect was first heard from. Later datagrams don't count, or replays could keep it
     /// alive.
-    heard: Option<Instant>,
+    heard: Option<AwakeInstant>,
 }
 
 /// A suspicion that has run out.
@@ -56,15 +56,15 @@ pub(crate) struct Unrefuted {
     pub(super) lasted: Duration,
 }
 
-/// The peers under suspicion. Times are on the awake clock, which stops during pauses.
+/// The peers under suspicion.
 #[derive(Debug, Default)]
 pub(crate) struct Suspicions {
     /// Sorted by address.
     suspects: Vec<Suspicion>,
-    deadline: Option<Instant>,
+    deadline: Option<AwakeInstant>,
     questions: Limiter,
     /// Suspicions that would end before this time are extended.
-    extends_until: Instant,
+    extends_until: AwakeInstant,
 }
 
 /// The length of a suspicion on a local network.
@@ -130,7 +130,7 @@ impl Suspicions {
     }
 
     /// Notes a datagram from a peer. If that is a suspect, its refutation is a round trip away.
-    pub(crate) fn hear(&mut self, awake: Instant, peer: PeerAddr) {
+    pub(crate) fn hear(&mut self, awake: AwakeInstant, peer: PeerAddr) {
         if let Ok(index) = self.find(peer) {
             self.suspects[index].heard.get_or_insert(awake);
         }
@@ -143,7 +143,7 @@ impl Suspicions {
         }
     }
 
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<AwakeInstant> {
         self.deadline
     }
 
@@ -173,7 +173,7 @@ impl Suspicions {
             if let Some(asked) = &mut suspicion.asked
                 && *asked < ROUNDS - 1
             {
-                if self.questions.allows(awake, round / ASKING, ASKING) {
+                if self.questions.allows(cx.now, round / ASKING, ASKING) {
                     *asked += 1;
                     cx.send_record_of(&cx.path_to(peer), peer);
                 }
@@ -216,7 +216,7 @@ impl Suspicions {
     }
 
     /// Drops the suspicions whose round has ended, if their peer is no longer suspected.
-    fn drop_refuted(&mut self, awake: Instant, members: &Members) {
+    fn drop_refuted(&mut self, awake: AwakeInstant, members: &Members) {
         let is_suspected = |peer| members.get(peer).is_some_and(|member| member.is_suspected());
         self.suspects.retain(|suspicion| awake < suspicion.due || is_suspected(suspicion.peer));
     }

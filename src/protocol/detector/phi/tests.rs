@@ -17,10 +17,10 @@ fn every_form() -> [Tuning; 2] {
 fn beat(
     detector: &mut Detector,
     parameters: &Parameters,
-    mut now: Instant,
+    mut now: AwakeInstant,
     count: usize,
     mut interval: impl FnMut() -> Duration,
-) -> Instant {
+) -> AwakeInstant {
     for _ in 0..count {
         now = now + interval();
         detector.heartbeat(now, parameters);
@@ -50,7 +50,8 @@ fn phi_is_the_threshold_at_the_timeout_and_rises_with_the_silence() {
         let parameters = parameters(&tuning);
         let mut detector = Detector::default();
         let count = rng.usize(1..500);
-        let now = beat(&mut detector, &parameters, Instant::ZERO, count, || irregular(&mut rng));
+        let now =
+            beat(&mut detector, &parameters, AwakeInstant::ZERO, count, || irregular(&mut rng));
         let timeout = detector.timeout(&parameters);
         assert_eq!(detector.suspect_at(&parameters), Some(now + timeout));
         assert!(detector.phi(now + timeout, &parameters) > threshold - 1e-6, "{tuning:?}");
@@ -67,7 +68,7 @@ fn phi_is_the_threshold_at_the_timeout_and_rises_with_the_silence() {
 fn regular_peer_is_suspected_after_2_3_intervals() {
     let parameters = parameters(&Tuning::default());
     let mut detector = Detector::default();
-    beat(&mut detector, &parameters, Instant::ZERO, 200, || SECOND);
+    beat(&mut detector, &parameters, AwakeInstant::ZERO, 200, || SECOND);
     assert!(
         detector.timeout(&parameters).abs_diff(Duration::from_millis(2_281))
             < Duration::from_millis(2)
@@ -82,7 +83,7 @@ fn phi_is_zero_before_the_first_heartbeat() {
         let parameters = parameters(&form);
         let detector = Detector::default();
         assert_eq!(
-            (detector.phi(Instant::MAX, &parameters), detector.suspect_at(&parameters)),
+            (detector.phi(AwakeInstant::MAX, &parameters), detector.suspect_at(&parameters)),
             (0.0, None)
         );
     }
@@ -95,7 +96,8 @@ fn outage_does_not_change_the_timeout() {
         let parameters = parameters(&tuning);
         for outage in [60, 600, 86_400].map(Duration::from_secs) {
             let mut detector = Detector::default();
-            let now = beat(&mut detector, &parameters, Instant::ZERO, 100, || irregular(&mut rng));
+            let now =
+                beat(&mut detector, &parameters, AwakeInstant::ZERO, 100, || irregular(&mut rng));
             let normal = detector.timeout(&parameters);
             detector.heartbeat(now + outage, &parameters);
             assert_eq!(
@@ -110,7 +112,7 @@ fn outage_does_not_change_the_timeout() {
 fn late_report_does_not_change_the_last_sign_of_life() {
     let parameters = parameters(&Tuning::default());
     let mut detector = Detector::default();
-    let now = beat(&mut detector, &parameters, Instant::ZERO, 10, || SECOND);
+    let now = beat(&mut detector, &parameters, AwakeInstant::ZERO, 10, || SECOND);
     detector.alive(now - SECOND);
     assert_eq!(detector.last(), Some(now));
     detector.alive(now + SECOND);
@@ -128,8 +130,8 @@ proptest! {
             let parameters = parameters(&Tuning { window, ..form });
             let mut detector = Detector::default();
             for at in &times {
-                detector.heartbeat(Instant::from_micros(*at), &parameters);
-                let phi = detector.phi(Instant::from_micros(now), &parameters);
+                detector.heartbeat(AwakeInstant::from_micros(*at), &parameters);
+                let phi = detector.phi(AwakeInstant::from_micros(now), &parameters);
                 prop_assert!(phi.is_finite() && phi >= 0.0);
                 let sum: u64 = detector.window.iter().map(|sample| u64::from(*sample)).sum();
                 prop_assert_eq!(detector.sum, sum);
