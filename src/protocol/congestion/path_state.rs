@@ -11,7 +11,7 @@ use crate::protocol::congestion::delay::DelayFilter;
 use crate::protocol::congestion::distances::LOCAL_RTT;
 use crate::protocol::congestion::rtt::{MIN_LATENESS, RttEstimator};
 use crate::protocol::congestion::window::{
-    CongestionWindow, Delays, Flight, MIN_WINDOW, target_queue,
+    CongestionWindow, Delays, Flight, MIN_WINDOW, WINDOW_TTL, target_queue,
 };
 use crate::protocol::state::insert_sorted;
 use crate::protocol::wire::SAFE_DATAGRAM;
@@ -44,6 +44,9 @@ const TIMEOUT_LOG_PERIOD: Duration = Duration::from_secs(30);
 const MAX_RANDOM_RUN: u32 = 3;
 /// An estimate that hasn't been used for this long is out of date (RFC 7661, section 4.4.3).
 const PATH_TTL: Duration = Duration::from_secs(300);
+/// A long round trip counts as a peer's distance for this many intervals, because it may date from
+/// a spell of congestion. Its estimate is kept for at least as long.
+pub(crate) const VALID_INTERVALS: u32 = 120;
 /// The maximum number of estimates. Only peers that this node exchanges data with need one.
 const MAX_PATHS: usize = 256;
 
@@ -154,6 +157,16 @@ impl PathState {
             if self.incoming.size() <= FIRST_INCOMING {
                 self.incoming = CongestionWindow::new(FIRST_INCOMING);
             }
+        }
+    }
+
+    /// Drops the windows and the backoff that earlier trouble has left behind. Pings and small
+    /// changes keep an estimate in use, but don't correct those.
+    fn forget_old_trouble(&mut self, now: Instant) {
+        self.outgoing.restart_if_outdated(now, FIRST_OUTGOING);
+        self.incoming.restart_if_outdated(now, FIRST_INCOMING);
+        if now - self.last_outcome > WINDOW_TTL {
+            self.timeouts = 0;
         }
     }
 
@@ -311,8 +324,8 @@ impl PathState {
         self.timeouts = self.timeouts.saturating_add(1);
         self.last_outcome = now;
         if self.is_silent() {
-            self.outgoing.limit_to(self.outgoing.size() / 2);
-            self.incoming.limit_to(self.incoming.size() / 2);
+            self.outgoing.halve(now);
+            self.incoming.halve(now);
         }
     }
 
@@ -330,7 +343,7 @@ impl PathState {
     }
 
     /// Adapts the incoming window to an answer.
-    pub(crate) fn answered(&mut self, answer: &Delivery) {
+    pub(crate) fn answered(&mut self, now: Instant, answer: &Delivery) {
         let Delivery { sent, expected, arrived, .. } = *answer;
         let mut delays = answer.last;
         let mut span = answer.gap * (sent as u32 - 1);
@@ -358,7 +371,7 @@ impl PathState {
         let carried = if delays.is_congested { delivered.max(2).min(sent) } else { sent };
         let flight = Flight { bytes: (others + carried) * SAFE_DATAGRAM, span };
         let size = self.incoming.size();
-        self.incoming.adapt(flight, Delays { min_rtt: self.turnaround(), ..delays });
+        self.incoming.adapt(now, flight, Delays { min_rtt: self.turnaround(), ..delays });
         if has_overflowed && expected >= LARGE_ANSWER {
             self.incoming.limit_to(size / 2);
         }
@@ -525,9 +538,13 @@ impl PathStates {
     }
 
     /// Forgets what is out of date.
-    pub(crate) fn handle_interval(&mut self, now: Instant) {
-        self.0.retain(|slot| now - slot.used < PATH_TTL);
+    pub(crate) fn handle_interval(&mut self, now: Instant, interval: Duration) {
+        let ttl = PATH_TTL.max(interval * VALID_INTERVALS);
+        self.0.retain(|slot| now - slot.used < ttl);
         self.0.shrink_to_fit();
+        for slot in &mut self.0 {
+            slot.path_state.forget_old_trouble(now);
+        }
     }
 
     pub(crate) fn forget_drained_queues(&mut self, now: Instant) {
@@ -580,6 +597,21 @@ mod tests {
         assert_eq!(timeouts, [200, 200, 400, 800, 1_600, 2_000, 2_000]);
         path_state.answered_in_time(now);
         assert_eq!(path_state.timeout(Duration::ZERO, 0), ms(200));
+    }
+
+    #[test]
+    fn outage_leaves_no_backoff_or_small_window_behind() {
+        let mut path_state = PathState::new(RttEstimator::UNKNOWN, Instant::ZERO);
+        let outage = Instant::ZERO + WINDOW_TTL * 10;
+        for _ in 0..7 {
+            path_state.timed_out(outage, outage);
+        }
+        let [soon, later] = [WINDOW_TTL / 2, WINDOW_TTL * 2].map(|time| {
+            path_state.forget_old_trouble(outage + time);
+            (path_state.timeout(Duration::ZERO, 0), path_state.outgoing.size(), path_state.room())
+        });
+        assert_eq!(soon, (MAX_BACKOFF, MIN_WINDOW, MIN_WINDOW));
+        assert_eq!(later, (ms(200), FIRST_OUTGOING, FIRST_INCOMING));
     }
 
     #[test]
@@ -652,7 +684,7 @@ mod tests {
             path_states.keep(Instant::from_micros(port.into()), peer, RttEstimator::UNKNOWN);
         }
         assert_eq!(path_states.0.len(), MAX_PATHS);
-        path_states.handle_interval(Instant::ZERO + PATH_TTL * 2);
+        path_states.handle_interval(Instant::ZERO + PATH_TTL * 2, ms(1_000));
         assert_eq!(path_states.0.capacity(), 0);
     }
 }

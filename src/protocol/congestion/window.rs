@@ -7,7 +7,9 @@
 
 use std::time::Duration;
 
+use crate::instant::Instant;
 use crate::protocol::congestion::delay::TARGET_QUEUE;
+use crate::protocol::congestion::rtt::MIN_LATENESS;
 use crate::protocol::wire::SAFE_DATAGRAM;
 
 /// The smallest window in bytes (RFC 9002, section 7.2).
@@ -22,6 +24,8 @@ const PROBING_GAIN: f32 = 0.5;
 const RECOVERY_GAIN: f32 = 2.0;
 /// The bytes per second that a link is assumed to carry, until it turns out to be slower.
 const ASSUMED_RATE: f32 = 24_000.0;
+/// A window is outdated if no flight has put it to the test for this long.
+pub(super) const WINDOW_TTL: Duration = Duration::from_secs(60);
 
 /// Data that was on its way at the same time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,11 +54,13 @@ pub(crate) struct CongestionWindow {
     size: usize,
     /// The link's rate in bytes per second, or infinity until it is known.
     rate: f32,
+    /// When a flight or a timeout last said anything about the size or the rate.
+    validated: Instant,
 }
 
 impl CongestionWindow {
     pub(super) const fn new(size: usize) -> Self {
-        CongestionWindow { size, rate: f32::INFINITY }
+        CongestionWindow { size, rate: f32::INFINITY, validated: Instant::ZERO }
     }
 
     /// The size in bytes.
@@ -64,7 +70,7 @@ impl CongestionWindow {
 
     /// Learns from a flight that has arrived. Each flight is judged by its own size, so it does no
     /// harm to hear about the same queue many times.
-    pub(crate) fn adapt(&mut self, flight: Flight, delays: Delays) {
+    pub(crate) fn adapt(&mut self, now: Instant, flight: Flight, delays: Delays) {
         if flight.bytes < MIN_WINDOW {
             // Any delay is due to other traffic, and says nothing about the rate.
             return;
@@ -93,11 +99,29 @@ impl CongestionWindow {
             let proven = flight.bytes as f32 / (train + delays.foreign).as_secs_f32();
             let time = delays.min_rtt + delays.foreign + target_queue(delays.min_rtt);
             self.size = size_for(proven, time).clamp(self.size, most);
+            self.validated = now;
         } else if delays.is_congested {
             self.rate = rate * DRAIN;
             // A short path holds next to nothing, but may keep an acceptable queue.
             let time = delays.min_rtt.max(TARGET_QUEUE / 2);
             self.size = size_for(self.rate, time).clamp(MIN_WINDOW, most);
+            self.validated = now;
+        }
+    }
+
+    /// Halves the window after a timeout.
+    pub(super) fn halve(&mut self, now: Instant) {
+        self.limit_to(self.size / 2);
+        self.validated = now;
+    }
+
+    /// Starts over like a new path, if the window is outdated and worse than the `first` one. Light
+    /// traffic would never show that the trouble is over (RFC 7661, section 4.3). A good window
+    /// stays, because it would take several round trips to grow again.
+    pub(super) fn restart_if_outdated(&mut self, now: Instant, first: usize) {
+        let is_worse = self.size < first || self.sending_time(first) > MIN_LATENESS;
+        if is_worse && now - self.validated > WINDOW_TTL {
+            *self = CongestionWindow::new(first);
         }
     }
 
@@ -145,6 +169,7 @@ mod tests {
             let queued = sending_time.saturating_sub(span);
             let is_congested = queued > target_queue(min_rtt);
             window.adapt(
+                Instant::ZERO,
                 Flight { bytes, span },
                 Delays { min_rtt, foreign: Duration::ZERO, queued, is_congested },
             );

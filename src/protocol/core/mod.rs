@@ -216,7 +216,7 @@ impl Core {
         departure_gossip::handle_interval(cx);
         self.failure_notices.handle_interval(cx);
         self.anti_entropy.handle_interval(cx, substitute);
-        cx.path_states.handle_interval(cx.now);
+        cx.path_states.handle_interval(cx.now, cx.config.interval);
         // A transfer that has been turned away leaves a path idle, although its link is still full.
         if self.transfers.next_deadline().is_none() {
             cx.forget_drained_queues();

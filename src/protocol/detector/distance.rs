@@ -3,12 +3,8 @@
 use std::time::Duration;
 
 use crate::member::PeerAddr;
-use crate::protocol::congestion::PathState;
+use crate::protocol::congestion::{PathState, VALID_INTERVALS};
 use crate::protocol::context::Context;
-
-/// A long round trip counts for this many intervals, because it may date from a spell of
-/// congestion.
-pub(super) const VALID_INTERVALS: u32 = 120;
 
 /// The round trip to a peer without any queue, or `None` if this node has never measured any.
 ///

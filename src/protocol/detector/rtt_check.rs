@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::PeerAddr;
+use crate::protocol::congestion::VALID_INTERVALS;
 use crate::protocol::context::Context;
-use crate::protocol::detector::distance::VALID_INTERVALS;
 use crate::protocol::wire::Ping;
 
 /// The number of intervals after which a path is measured again, if any member is remote.

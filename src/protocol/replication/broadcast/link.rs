@@ -403,7 +403,7 @@ impl Link {
         }
         let delays = cx.measure(self.peer, sent.at, delay);
         let path_state = cx.path_state_mut(self.peer);
-        path_state.outgoing.adapt(sent.flight, delays);
+        path_state.outgoing.adapt(now, sent.flight, delays);
         path_state.outgoing.limit_to(MAX_WINDOW);
         if sent.is_in_flight() {
             self.in_flight -= sent.size;

@@ -705,7 +705,11 @@ mod tests {
         let now = cx.now;
         let path_state = cx.path_state_mut(owner);
         let delays = path_state.sample(now, Duration::from_millis(1));
-        path_state.incoming.adapt(Flight { bytes: 1 << 20, span: Duration::ZERO }, delays);
+        path_state.incoming.adapt(
+            Instant::ZERO,
+            Flight { bytes: 1 << 20, span: Duration::ZERO },
+            delays,
+        );
         while transfers.free(&cx.config.limits, Share::Values) > 0 {
             let name = ValueKey { owner, generation: 1, key: "large".into() };
             let value = ValueTransfer::new(

@@ -389,7 +389,7 @@ impl Requests {
         let path_state = cx.path_state_mut(pending.server);
         if let Some(delays) = self.answer.delays {
             path_state.answered_in_time(now);
-            path_state.answered(&self.delivery(pending, path_state.delivered, delays));
+            path_state.answered(now, &self.delivery(pending, path_state.delivered, delays));
             if path_state.is_congested(now) && self.answer.count > 1 {
                 cx.downlink_full_until = now + path_state.congestion_cycle();
             }
