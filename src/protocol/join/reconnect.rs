@@ -198,11 +198,13 @@ fn look_for_peers_without_seeds(cx: &mut Context, contacts: &mut Contacts, seeds
 /// The failed peers, each with the probability that some member contacts it in this interval.
 ///
 /// That is 1/n for a peer that failed n intervals ago, but high enough that the cluster contacts at
-/// least one failed peer in each interval, on average.
+/// least one failed peer in each interval, on average. The latest failures get half a contact, a
+/// quarter and so on, so that members that are long dead can't delay the end of a partition.
 fn contact_chances(now: Instant, members: &Members, config: &Config) -> Vec<(PeerAddr, f64)> {
     let age =
         |peer: PeerAddr| members.get(peer).map_or(Duration::ZERO, |member| now - member.since());
     let mut failed = members.in_state(MemberState::Failed).to_vec();
+    failed.reverse();
     // A peer may have been forgotten only because this node couldn't reach it.
     for &peer in members.in_state(MemberState::Forgotten).iter().rev() {
         if age(peer) >= config.grace {
@@ -214,7 +216,8 @@ fn contact_chances(now: Instant, members: &Members, config: &Config) -> Vec<(Pee
     }
     let min_chance = 1.0 / failed.len() as f64;
     let chance = |peer| config.interval.div_duration_f64(age(peer)).min(1.0).max(min_chance);
-    failed.into_iter().map(|peer| (peer, chance(peer))).collect()
+    let halves = std::iter::successors(Some(0.5), |half| Some(half / 2.0));
+    failed.into_iter().zip(halves).map(|(peer, half)| (peer, chance(peer).max(half))).collect()
 }
 
 /// Whether a peer is alive, and nothing suggests otherwise.
