@@ -11,8 +11,10 @@ use crate::protocol::replication::transfer::outcome::{Ended, Outcome, Queued};
 use crate::protocol::replication::transfer::requests::{Requests, site};
 use crate::protocol::replication::transfer::running::Transfer;
 
-/// A transfer stops relying on promises after this many in a row.
-const MAX_PROMISES: u32 = 3;
+/// A transfer stops relying on promises after this many in a row. On a LAN, their timeouts add up
+/// to several seconds, which a large value needs to leave an owner on a slow link. If everyone
+/// turned to that owner any sooner, their copies would only hold up the first one.
+const MAX_PROMISES: u32 = 7;
 
 /// Who gets a transfer's next request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
