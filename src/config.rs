@@ -121,7 +121,8 @@ impl Default for DetectorConfig {
 ///
 /// A local write that would exceed a limit returns an error. If an entry from a peer exceeds a
 /// limit, the node skips it, counts it in [`Stats::refused`](crate::stats::Stats::refused), and
-/// deletes the key's previous value.
+/// deletes the key's previous value. If the entry only lacked room, the node fetches it once it fits
+/// with an eighth of the room to spare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Limits {
@@ -140,14 +141,15 @@ pub struct Limits {
     /// The maximum size of each member's map in bytes, from 1 KiB to 4 GiB. Defaults to 64 MiB.
     ///
     /// Each entry counts as its key and value plus 200 bytes. Tombstones have a separate allowance
-    /// of the same size, and a map may use twice as much while it is being transferred.
+    /// of the same size, and a peer's copy may use twice as much as both, because it lags behind.
     pub map_bytes: usize,
     /// The maximum combined size of all peers' maps in bytes, from 1 KiB to 1 TiB. Defaults to
     /// 1 GiB.
     ///
     /// At seven eighths of the limit, the node starts forgetting peers that have left or failed. At
     /// the limit, it skips new entries from live peers, and fetches them once an eighth is free
-    /// again.
+    /// again. Shared keys have a separate allowance of the same size, and writes may fill a quarter
+    /// of that.
     pub total_bytes: usize,
     /// The maximum number of datagrams in flight while this node fetches maps and large values,
     /// from 8 to 1,024. Defaults to 256.
@@ -180,6 +182,12 @@ impl Limits {
     /// The maximum number of shared keys.
     pub(crate) fn shared_keys(&self) -> usize {
         self.keys.div_ceil(4)
+    }
+
+    /// The maximum size of all shared keys for a write. A receiver accepts at least four times as
+    /// much, because it sees deletions and expiries later, and other members' writes sooner.
+    pub(crate) fn shared_bytes(&self) -> usize {
+        self.map_bytes.min(self.total_bytes) / 4
     }
 
     /// The size limit for a received value. Reserved keys get some extra room, so that the library

@@ -145,11 +145,12 @@ pub enum Error {
         bytes: usize,
     },
     /// The shared keys would take more than a quarter of
-    /// [`Limits::keys`](crate::config::Limits::keys) or
-    /// [`Limits::map_bytes`](crate::config::Limits::map_bytes). Nothing has changed.
+    /// [`Limits::keys`](crate::config::Limits::keys),
+    /// [`Limits::map_bytes`](crate::config::Limits::map_bytes) or
+    /// [`Limits::total_bytes`](crate::config::Limits::total_bytes). Nothing has changed.
     #[error(
         "there is no room for more shared keys ({keys} keys, {bytes} bytes); delete some, or raise \
-         `limits.keys` or `limits.map_bytes` on every node"
+         `limits.keys`, `limits.map_bytes` or `limits.total_bytes` on every node"
     )]
     #[strum(serialize = "map_full")]
     #[non_exhaustive]

@@ -626,7 +626,7 @@ impl Joiner {
         if self.initial.is_done() {
             return;
         }
-        let cause = match progress::over_limit(&cx.members) {
+        let cause = match cx.members.over_limit().next() {
             Some(peer) => format!("the map of {peer} exceeds this node's `limits`"),
             None if is_table_over_limit => "the shared keys exceed `limits.total_bytes`".to_owned(),
             None => return,

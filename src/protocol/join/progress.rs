@@ -19,7 +19,7 @@ use crate::protocol::join::seed::{Answer, Seed};
 use crate::protocol::logging::{debug, is_on};
 use crate::protocol::membership;
 use crate::protocol::readiness::{Fetch, Waited};
-use crate::protocol::state::{Members, Peer, Progress};
+use crate::protocol::state::{Members, Progress};
 use crate::protocol::wire::Heartbeat;
 
 /// The backoff after the first attempt. It doubles up to one interval.
@@ -392,7 +392,7 @@ impl Join {
                 members.is_alive(*peer) && member.map().lacks_values_up_to(*version)
             });
             let has_everything = versions.is_empty() && !members.pending().any(was_there);
-            if has_everything && over_limit(members).is_none() {
+            if has_everything && members.over_limit().next().is_none() {
                 self.end();
             }
         }
@@ -404,7 +404,7 @@ impl Join {
         if cx.is_provisional() {
             let advice = "wait for the network and DNS, or set `interface` or `advertise`";
             parts.push(format!("this node only has a provisional address ({advice})"));
-        } else if let Some(peer) = over_limit(&cx.members) {
+        } else if let Some(peer) = cx.members.over_limit().next() {
             let advice = "raise them to match the other members";
             parts.push(format!("the map of {peer} exceeds this node's `limits` ({advice})"));
         } else if self.is_searching() && cx.members.len() >= cx.config.limits.peers {
@@ -425,10 +425,4 @@ impl Join {
         }
         parts
     }
-}
-
-/// A live member whose map exceeds this node's limits, so that some entries were skipped.
-pub(super) fn over_limit(members: &Members) -> Option<PeerAddr> {
-    let is_over_limit = |peer: &PeerAddr| members.get(*peer).is_some_and(Peer::is_over_limit);
-    members.alive().iter().copied().find(is_over_limit)
 }

@@ -18,6 +18,11 @@ pub(crate) struct MapSize {
 impl MapSize {
     const ZERO: MapSize = MapSize { keys: 0, bytes: 0 };
 
+    /// The size of this many full maps.
+    pub(super) fn of_maps(maps: usize, limits: &Limits) -> MapSize {
+        MapSize { keys: limits.keys * maps, bytes: limits.map_bytes.saturating_mul(maps) }
+    }
+
     /// Counts an entry of this size.
     pub(crate) fn add_entry(&mut self, bytes: usize) {
         self.keys += 1;
@@ -37,7 +42,8 @@ impl MapSize {
 
     /// Whether the entries are too many or too large for this number of full maps.
     pub(super) fn exceeds_maps(self, maps: usize, limits: &Limits) -> bool {
-        self.keys > maps * limits.keys || self.bytes > maps * limits.map_bytes
+        let room = MapSize::of_maps(maps, limits);
+        self.keys > room.keys || self.bytes > room.bytes
     }
 
     fn without(self, part: MapSize) -> MapSize {

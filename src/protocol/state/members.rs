@@ -82,6 +82,8 @@ pub struct Members {
     copied_entries: usize,
     /// The peers with large values or transient entries that have not arrived.
     awaiting: BTreeSet<PeerAddr>,
+    /// The live peers with entries that this node has skipped.
+    over_limit: BTreeSet<PeerAddr>,
 }
 
 /// A peer's slot in the sorted table.
@@ -104,11 +106,13 @@ struct Outline {
     entries: usize,
     is_awaiting: bool,
     is_arriving: bool,
+    is_over_limit: bool,
 }
 
 impl Outline {
     fn of(slot: &Slot) -> Outline {
         let map = slot.member.map();
+        let is_alive = slot.member.state() == MemberState::Alive;
         Outline {
             state: slot.member.state(),
             hash: slot.hash,
@@ -116,7 +120,8 @@ impl Outline {
             bytes: map.bytes(),
             entries: map.len(),
             is_awaiting: !map.has_all_values() || map.omitted.is_some(),
-            is_arriving: slot.member.is_arriving() && slot.member.state() == MemberState::Alive,
+            is_arriving: slot.member.is_arriving() && is_alive,
+            is_over_limit: slot.member.is_over_limit() && is_alive,
         }
     }
 }
@@ -143,6 +148,7 @@ impl Members {
             copied_bytes: 0,
             copied_entries: 0,
             awaiting: BTreeSet::new(),
+            over_limit: BTreeSet::new(),
         };
         members.own_changed();
         members
@@ -460,6 +466,9 @@ impl Members {
         if outline.is_arriving {
             self.arriving.insert(peer);
         }
+        if outline.is_over_limit {
+            self.over_limit.insert(peer);
+        }
         if outline.is_awaiting {
             self.awaiting.insert(peer);
         }
@@ -474,6 +483,7 @@ impl Members {
         self.copied_entries -= outline.entries;
         self.arriving.remove(&peer);
         self.awaiting.remove(&peer);
+        self.over_limit.remove(&peer);
         if let Some(deadline) = outline.deadline {
             self.deadlines.remove(&(deadline, peer));
         }
@@ -515,6 +525,11 @@ impl Members {
     /// The peers with large values or transient entries that have not arrived.
     pub fn awaiting(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         self.awaiting.iter().copied()
+    }
+
+    /// The live peers with entries that this node has skipped because of its limits.
+    pub(crate) fn over_limit(&self) -> impl Iterator<Item = PeerAddr> + '_ {
+        self.over_limit.iter().copied()
     }
 
     /// The total size of all copies in bytes, counted as for [`Limits`](crate::config::Limits).

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU64;
 
+use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::{MemberState, Name, PeerAddr};
 use crate::protocol::state::contact::Contact;
@@ -246,6 +247,15 @@ impl Peer {
     /// See [`Replica::may_refetch`].
     pub fn may_refetch(&self, has_memory: impl Fn(usize) -> bool) -> bool {
         self.copy.as_ref().is_none_or(|copy| copy.may_refetch(has_memory))
+    }
+
+    /// See [`Replica::has_room_for_skipped`].
+    pub(crate) fn has_room_for_skipped(
+        &self,
+        limits: &Limits,
+        has_memory: impl Fn(usize) -> bool,
+    ) -> bool {
+        self.copy.as_ref().is_some_and(|copy| copy.has_room_for_skipped(limits, has_memory))
     }
 
     /// The record that this node sends about the peer.

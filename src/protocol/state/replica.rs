@@ -5,19 +5,17 @@ use crate::config::{Limits, MAX_KEY_BYTES};
 use crate::instant::Instant;
 use crate::protocol::state::awaited::Awaited;
 use crate::protocol::state::entry::{Content, Entry};
-use crate::protocol::state::map::Map;
+use crate::protocol::state::map::{Map, MapSize};
 use crate::protocol::state::own::Change;
 use crate::protocol::state::progress::{Delta, DeltaEntry, Progress};
 use crate::protocol::state::transient::{Omitted, TRANSIENT_TTL, is_transient};
 use crate::stats::Refusal;
 use crate::value::Key;
 
-/// The space that a complete copy may take, in full maps. Tombstones may take as much as the keys.
-const MAPS_AT_REST: usize = 2;
-/// The space that a copy may take while it catches up. It can hold entries that the owner has
-/// overwritten alongside later ones, and it keeps old values until the large ones that replace them
-/// have arrived.
-const MAPS_IN_TRANSIT: usize = 2 * MAPS_AT_REST;
+/// The space that a copy may take, in full maps. The owner uses up to two, with its tombstones. A
+/// copy can also hold entries that the owner has overwritten, old values whose large replacements
+/// haven't arrived, and transient entries that expire a little later here.
+const MAPS_PER_COPY: usize = 4;
 
 /// A copy of a peer's map.
 ///
@@ -31,8 +29,7 @@ pub struct Replica {
     map: Map,
     /// Boxed, because few copies ever skip anything.
     skipped: Option<Box<Skipped>>,
-    /// Whether the map was fetched again because of entries over a limit.
-    has_refetched: bool,
+    retry: Retry,
 }
 
 /// The entries that a copy has skipped.
@@ -40,9 +37,19 @@ pub struct Replica {
 struct Skipped {
     /// The lowest of their versions. The copy can serve only versions below it.
     lowest: u64,
-    /// The size of the largest entry or update skipped because `total_bytes` was used up, or 0 if
-    /// there was none.
-    lacking: usize,
+    /// The smallest entry or update among those that only lacked room.
+    smallest: Option<MapSize>,
+}
+
+/// What has come of the last attempt to fetch skipped entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+enum Retry {
+    /// It has made the copy complete, or there was none.
+    #[default]
+    Done,
+    Running,
+    /// Entries were skipped again, so the owner's map really exceeds this node's limits.
+    Failed,
 }
 
 /// The effect of a delta.
@@ -83,23 +90,31 @@ impl Replica {
 
     /// Whether entries were skipped because of a limit, and haven't arrived since.
     pub fn is_over_limit(&self) -> bool {
-        self.skipped.is_some() || (self.has_refetched && self.sum().is_none())
+        self.skipped.is_some() || self.retry == Retry::Running
     }
 
-    /// Whether it is worth fetching this copy again if it differs from the owner's map. It is if no
-    /// transfer is under way and any skipped entries might fit now. `has_memory` returns whether
-    /// the given number of bytes is free.
+    /// Whether it is worth fetching this copy again if it differs from the owner's map. Entries
+    /// over a limit may have been forged, until a retry shows otherwise. `has_memory` returns
+    /// whether the given number of bytes is free.
     pub fn may_refetch(&self, has_memory: impl Fn(usize) -> bool) -> bool {
-        if self.progress.in_transfer() {
-            return false;
-        }
-        match &self.skipped {
-            None => true,
-            // The skipped entries are over another limit. Fetching them again helps only if they
-            // were forged, so try it once.
-            Some(skipped) if skipped.lacking == 0 => !self.has_refetched,
-            Some(skipped) => has_memory(skipped.lacking),
-        }
+        let may_help = self.skipped.as_ref().is_none_or(|skipped| {
+            self.retry != Retry::Failed && skipped.smallest.is_none_or(|it| has_memory(it.bytes))
+        });
+        may_help && !self.progress.in_transfer()
+    }
+
+    /// Whether a skipped entry would fit now, with an eighth of the room to spare. That much has to
+    /// be freed between two retries, so their cost is proportional to the owners' writes.
+    pub(crate) fn has_room_for_skipped(
+        &self,
+        limits: &Limits,
+        has_memory: impl Fn(usize) -> bool,
+    ) -> bool {
+        let Some(smallest) = self.skipped.as_ref().and_then(|it| it.smallest) else { return false };
+        let room = MapSize::of_maps(MAPS_PER_COPY, limits);
+        let fits = self.map.len() + smallest.keys <= room.keys - room.keys / 8
+            && self.map.bytes().saturating_add(smallest.bytes) <= room.bytes - room.bytes / 8;
+        fits && has_memory(smallest.bytes) && !self.progress.in_transfer()
     }
 
     /// The [sum](Map::sum) of a complete copy: one with all entries up to the version that the
@@ -116,8 +131,8 @@ impl Replica {
     /// were skipped. `max_version` is the version that the owner has reached. The old entries stay
     /// readable until the transfer finishes.
     pub fn refetch(&mut self, max_version: u64) {
-        if self.skipped.as_ref().is_some_and(|skipped| skipped.lacking == 0) {
-            self.has_refetched = true;
+        if self.skipped.is_some() {
+            self.retry = Retry::Running;
         }
         if self.sum().is_none() {
             self.map.mark_stale();
@@ -141,7 +156,7 @@ impl Replica {
         self.map.mark_old_generation_stale();
         self.progress = Progress { generation, max_version: 0, gc_version: 0 };
         self.skipped = None;
-        self.has_refetched = false;
+        self.retry = Retry::Done;
     }
 
     /// Switches to a later generation of the owner. `sent` is the progress of the sender's copy.
@@ -202,7 +217,10 @@ impl Replica {
             if continues || !update.is_empty() {
                 update.push(entry.clone());
             }
-            if let Err(reason) = self.take(now, entry, limits, &mut changed) {
+            if let Err((entry, reason)) = self.take(now, entry, limits, &mut changed) {
+                if update.is_empty() {
+                    update.push(entry);
+                }
                 over_limit = Some(reason);
                 refused(reason);
             }
@@ -212,6 +230,10 @@ impl Replica {
                 }
                 update.clear();
             }
+        }
+        if let Some(reason) = over_limit {
+            // The rest of the last update was ignored.
+            self.skip(&update, reason, &mut changed);
         }
         self.progress.max_version = self.progress.max_version.max(delta.to);
         self.settle(&mut changed);
@@ -257,15 +279,16 @@ impl Replica {
                 ttl: latest.deadline.map(|deadline| deadline - now),
                 continues: false,
             };
-            if let Err(reason) = self.take(now, entry, limits, &mut changed) {
+            if let Err((entry, reason)) = self.take(now, entry, limits, &mut changed) {
+                self.skip(&[entry], reason, &mut changed);
                 refused(reason);
             }
             return;
         }
         let is_interim = *after < version && version < latest.version;
-        let max_bytes = limits.total_bytes.min(limits.map_bytes.saturating_mul(MAPS_IN_TRANSIT));
-        let fits = self.map.len() < MAPS_IN_TRANSIT * limits.keys
-            && self.map.bytes() + fetched.bytes(key) <= max_bytes;
+        let room = MapSize::of_maps(MAPS_PER_COPY, limits);
+        let fits = self.map.len() < room.keys
+            && self.map.bytes() + fetched.bytes(key) <= room.bytes.min(limits.total_bytes);
         if is_interim
             && fits
             && let Some(value) = fetched.readable(now).cloned()
@@ -376,6 +399,9 @@ impl Replica {
             self.map.keep_omitted(self.progress.max_version);
             self.drop_stale(None, changed);
         }
+        if has_all_entries && self.retry == Retry::Running {
+            self.retry = Retry::Done;
+        }
     }
 
     fn drop_stale(&mut self, only_kept: Option<&str>, changed: &mut impl FnMut(Change)) {
@@ -389,14 +415,14 @@ impl Replica {
         });
     }
 
-    /// Adds an entry to the copy, or skips it and returns the limit that it exceeds.
+    /// Adds an entry to the copy, or returns it with the limit that it exceeds.
     fn take(
         &mut self,
         now: Instant,
         entry: DeltaEntry,
         limits: &Limits,
         changed: &mut impl FnMut(Change),
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), (DeltaEntry, Refusal)> {
         let held = self.map.get(&entry.key).cloned();
         let is_older = held.as_ref().is_some_and(|held| held.version > entry.version);
         if is_older && self.progress.max_version < self.map.owner_version {
@@ -405,8 +431,7 @@ impl Replica {
             return Ok(());
         }
         if let Err(reason) = self.make_room(&entry, held.as_ref(), limits, changed) {
-            self.skip(&[entry], reason, changed);
-            return Err(reason);
+            return Err((entry, reason));
         }
         self.store(now, entry, held, changed);
         Ok(())
@@ -446,10 +471,8 @@ impl Replica {
         held: Option<&Entry>,
         limits: &Limits,
     ) -> Result<(), Refusal> {
-        let is_catching_up = entry.version < self.map.owner_version || !self.map.has_all_values();
-        let maps = if is_catching_up { MAPS_IN_TRANSIT } else { MAPS_AT_REST };
         let size = self.map.size_with(&entry.key, held, entry.content.size());
-        if size.exceeds_maps(maps, limits) {
+        if size.exceeds_maps(MAPS_PER_COPY, limits) {
             return Err(Refusal::MapFull);
         }
         if size.bytes > limits.total_bytes {
@@ -506,18 +529,22 @@ impl Replica {
     /// because the owner has overwritten them.
     fn skip(&mut self, entries: &[DeltaEntry], reason: Refusal, changed: &mut impl FnMut(Change)) {
         let Some(first) = entries.first() else { return };
-        let bytes = |entry: &DeltaEntry| {
-            entry.content.size().saturating_add(entry.key.len() + Entry::OVERHEAD)
-        };
-        let lacking = match reason {
-            Refusal::MemoryFull => entries.iter().map(bytes).fold(0, usize::saturating_add),
-            _ => 0,
-        };
         let skipped = self
             .skipped
-            .get_or_insert_with(|| Box::new(Skipped { lowest: first.version, lacking }));
+            .get_or_insert_with(|| Box::new(Skipped { lowest: first.version, smallest: None }));
         skipped.lowest = skipped.lowest.min(first.version);
-        skipped.lacking = skipped.lacking.max(lacking);
+        if matches!(reason, Refusal::MapFull | Refusal::MemoryFull) {
+            let bytes = |entry: &DeltaEntry| {
+                entry.content.size().saturating_add(entry.key.len() + Entry::OVERHEAD)
+            };
+            let bytes = entries.iter().map(bytes).fold(0, usize::saturating_add);
+            if skipped.smallest.is_none_or(|smallest| bytes < smallest.bytes) {
+                skipped.smallest = Some(MapSize { keys: entries.len(), bytes });
+            }
+        }
+        if self.retry == Retry::Running {
+            self.retry = Retry::Failed;
+        }
         for entry in entries {
             let removed = self.map.remove(&entry.key);
             if removed.is_some_and(|removed| removed.has_value()) {

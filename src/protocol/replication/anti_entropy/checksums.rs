@@ -3,9 +3,10 @@
 
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
+use crate::protocol::logging::debug;
 use crate::protocol::membership::maps::{change_copy, is_short_of_memory};
 use crate::protocol::path::Sender;
-use crate::protocol::state::Record;
+use crate::protocol::state::{Progress, Record};
 
 /// The largest burst of repairs, and of questions. After that, one of each is allowed per interval.
 const BURST: u32 = 4;
@@ -43,6 +44,32 @@ impl Checksums {
         if is_missing {
             let source = cx.source(sender);
             cx.notify(Notice::MissingEntries { owner, progress, source, is_recent });
+        }
+    }
+
+    /// Fetches maps again if there is room now for entries that were skipped. This can't wait for a
+    /// checksum, because a copy of a busy map is rarely at the same version as a record of it.
+    pub(super) fn retry_skipped(&mut self, cx: &mut Context) {
+        for owner in cx.members.over_limit().collect::<Vec<_>>() {
+            let Some(member) = cx.members.get(owner) else { continue };
+            let limits = &cx.config.limits;
+            let has_memory = |bytes| !is_short_of_memory(&cx.members, limits, bytes);
+            if !member.has_room_for_skipped(limits, has_memory)
+                || !self.repairs.allows(cx.now, cx.config.interval, BURST)
+            {
+                continue;
+            }
+            let max_version = member.progress().max_version.max(member.map().owner_version);
+            let progress = Progress { max_version, ..member.progress() };
+            debug!(
+                cx,
+                Replication,
+                "fetching the map of {} again, because there is room now for skipped entries",
+                cx.members.label(owner)
+            );
+            change_copy(cx, owner, |copy, _| copy.refetch(max_version));
+            let source = cx.path_to(owner);
+            cx.notify(Notice::MissingEntries { owner, progress, source, is_recent: false });
         }
     }
 

@@ -112,6 +112,7 @@ impl AntiEntropy {
     /// Runs a review if one is due. While this node is cut off from its neighbors, it also compares
     /// with `substitute` to get the changes it is missing.
     pub(crate) fn handle_interval(&mut self, cx: &mut Context, substitute: Option<PeerAddr>) {
+        self.checksums.retry_skipped(cx);
         self.calm = self.calm.saturating_add(1);
         self.review_in = self.review_in.saturating_sub(1);
         if let Some(peer) = substitute

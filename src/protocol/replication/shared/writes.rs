@@ -83,7 +83,7 @@ pub(crate) fn write(
     }
     // Concurrent writers can exceed the quota together. The table may then change, but not grow.
     let most_keys = limits.shared_keys().max(before.keys);
-    let most_bytes = (limits.map_bytes / 4).min(limits.total_bytes).max(before.bytes);
+    let most_bytes = limits.shared_bytes().max(before.bytes);
     if after.keys > most_keys || after.bytes > most_bytes {
         return Err(Error::SharedKeysFull { keys: before.keys, bytes: before.bytes });
     }
