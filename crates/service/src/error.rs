@@ -101,7 +101,7 @@ impl ActError {
     /// Returns `false` if it ran or may have run.
     pub fn is_not_run(&self) -> bool {
         match self {
-            ActError::Failed(failure) => failure.not_run || failure.was_refused,
+            ActError::Failed(failure) => failure.refusal.is_some(),
             ActError::TimedOut { .. }
             | ActError::ConnectionLost { .. }
             | ActError::InvalidResult(_) => false,
@@ -113,6 +113,12 @@ impl ActError {
             | ActError::MessageTooLarge { .. }
             | ActError::Stopped => true,
         }
+    }
+
+    /// Returns whether another provider should get the call. An invalid message hasn't run either,
+    /// but it is the caller's mistake.
+    pub(crate) fn should_fail_over(&self) -> bool {
+        self.is_not_run() && !matches!(self, ActError::InvalidMessage(_))
     }
 }
 
@@ -227,11 +233,16 @@ pub struct Failure {
     code: Box<str>,
     message: Box<str>,
     details: Option<Box<Value>>,
-    /// Whether this handler declares that it has done nothing.
-    not_run: bool,
-    /// Whether the provider that sent this failure reported that no action was run. It is reset
-    /// when a handler passes the failure on, because that handler was run.
-    was_refused: bool,
+    refusal: Option<Refusal>,
+}
+
+/// Who says that an action has not run.
+#[derive(Clone, Copy, PartialEq)]
+enum Refusal {
+    /// A handler says so about itself, in a failure that it has yet to return.
+    Declared,
+    /// A call has ended this way. That says nothing about a handler that passes the failure on.
+    Reported,
 }
 
 impl Failure {
@@ -241,14 +252,22 @@ impl Failure {
             code: code.into().into(),
             message: message.into().into(),
             details: None,
-            not_run: false,
-            was_refused: false,
+            refusal: None,
         }
     }
 
     /// The same failure, as the caller receives it.
     pub(super) fn received(self, is_not_run: bool) -> Failure {
-        Failure { not_run: false, was_refused: is_not_run, ..self }
+        Failure { refusal: is_not_run.then_some(Refusal::Reported), ..self }
+    }
+
+    /// Converts what a handler or an inbox has answered into the call's error.
+    ///
+    /// Every such failure passes through here, so a declaration counts for exactly one call,
+    /// however the failure is passed on afterward.
+    pub(super) fn into_error(self) -> ActError {
+        let is_not_run = self.refusal == Some(Refusal::Declared);
+        ActError::Failed(self.received(is_not_run))
     }
 
     /// Adds details for the caller.
@@ -260,6 +279,9 @@ impl Failure {
 
     /// Declares that the handler had no effect, so the call can fail over to another provider.
     ///
+    /// This applies only to the handler that returns the failure. If its caller is also a handler
+    /// and passes the failure on, that handler counts as run unless it calls `not_run` too.
+    ///
     /// ```
     /// use grapevine_service::Failure;
     ///
@@ -267,12 +289,8 @@ impl Failure {
     /// ```
     #[must_use]
     pub fn not_run(mut self) -> Failure {
-        self.not_run = true;
+        self.refusal = Some(Refusal::Declared);
         self
-    }
-
-    pub(super) fn is_not_run(&self) -> bool {
-        self.not_run
     }
 
     /// Returns the code, or `act_execute` if the handler gave none.
@@ -297,9 +315,7 @@ impl<E: Into<Box<dyn std::error::Error>>> From<E> for Failure {
         // A handler may pass on the error of a call that it made. The code stays the same.
         match error.downcast_ref::<ActError>() {
             // The called action has not run, but this handler has.
-            Some(ActError::Failed(failure)) => {
-                Failure { not_run: false, was_refused: false, ..failure.clone() }
-            }
+            Some(ActError::Failed(failure)) => Failure { refusal: None, ..failure.clone() },
             Some(error) => Failure::new(error.code(), error.to_string()),
             None => Failure::new(code::EXECUTE, error.to_string()),
         }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::actions::queue::{IfFull, Queue, gone_before};
 use crate::actions::{Delivery, encode};
-use crate::error::ActError;
+use crate::error::Failure;
 use crate::lock::{Condvar, Mutex};
 use crate::outliers::{self, Health, Verdict};
 use crate::seneca::Outcome;
@@ -28,7 +28,7 @@ impl Worker {
     }
 
     fn handle(&self, delivery: &mut Delivery<'_>, if_full: IfFull) -> Outcome {
-        encode(&self.queue.handle(delivery, self.timeout, if_full).map_err(ActError::Failed)?)
+        encode(&self.queue.handle(delivery, self.timeout, if_full).map_err(Failure::into_error)?)
     }
 }
 
@@ -141,7 +141,7 @@ impl Group {
             }
             tried.push(worker);
         }
-        Err(refusal.unwrap_or_else(|| ActError::Failed(gone_before())))
+        Err(refusal.unwrap_or_else(|| gone_before().into_error()))
     }
 
     fn record(&self, worker: &Worker, outcome: &Outcome, begun: Instant, call: &Delivery<'_>) {

@@ -80,7 +80,7 @@ impl Action {
             let message = serde_json::from_str(delivery.message)
                 .map_err(|error| ActError::InvalidMessage(json::problem(&error)))?;
             (delivery.on_accepted)();
-            encode(&handler(message).map_err(ActError::Failed)?)
+            encode(&handler(message).map_err(Failure::into_error)?)
         };
         Action::new(Kind::Handler(Box::new(handler)), parsed_bytes::<M>, pools, config)
     }

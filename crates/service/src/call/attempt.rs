@@ -357,8 +357,7 @@ impl Attempt {
         match provider.call(self.deadline, self.awaited_from(provider), || self.request(provider)) {
             Reply::Result(result) => return Ok(Some(result)),
             Reply::Error(error) => {
-                let is_not_run = error.is_not_run(fields);
-                let may_fail_over = is_not_run || (self.idempotent && error.may_be_repeated());
+                let may_be_repeated = self.idempotent && error.may_be_repeated();
                 let error = self.error_of(error, fields, provider);
                 let time_left = self.deadline.saturating_duration_since(sync::now());
                 if error.code() == code::TIMED_OUT && time_left < DEADLINE_MARGIN {
@@ -366,10 +365,10 @@ impl Attempt {
                     sync::thread::sleep(time_left);
                     return Err(ActError::TimedOut { after: self.timeout });
                 }
-                if !may_fail_over {
+                if !error.should_fail_over() && !may_be_repeated {
                     return Err(error);
                 }
-                if !is_not_run {
+                if !error.is_not_run() {
                     // If the call fails in the end, its error must not say that nothing has run.
                     tried.lost = Some(error.clone());
                 }
@@ -448,7 +447,7 @@ impl Attempt {
     /// Gives the call to a local action. Returns `None` if a remote provider should be tried.
     fn try_here(&self, target: Target, tried: &mut Tried) -> Result<Option<String>, ActError> {
         match self.local_call().start(target).wait() {
-            Err(error) if seneca::is_not_run(&error) => {
+            Err(error) if error.should_fail_over() => {
                 tried.refused_here(error);
                 Ok(None)
             }

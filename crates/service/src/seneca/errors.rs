@@ -191,7 +191,7 @@ impl WireError {
             // Seneca 0.9 sends this code for a timeout.
             _ if self.inner_code() == Some("action-timeout") => ActError::TimedOut { after },
             code::OVERLOADED if is_not_run => ActError::Overloaded { addr: addr.to_owned() },
-            code::LINE_TOO_LONG => {
+            code::LINE_TOO_LONG if is_not_run => {
                 let limit = self
                     .error
                     .get("limit")
@@ -199,7 +199,7 @@ impl WireError {
                     .and_then(|limit| usize::try_from(limit).ok());
                 ActError::MessageTooLarge { len, limit: limit.unwrap_or(len) }
             }
-            code::INVALID_MESSAGE => ActError::InvalidMessage(message.to_owned()),
+            code::INVALID_MESSAGE if is_not_run => ActError::InvalidMessage(message.to_owned()),
             // Seneca's own text quotes the result.
             code::RESULT if message.starts_with("seneca:") => {
                 ActError::InvalidResult(NOT_A_RESULT.to_owned())

@@ -388,7 +388,7 @@ fn push(line: &mut String, parts: &[&str]) {
 pub(crate) fn answer(head: &str, now: u64, outcome: &Outcome) -> Vec<u8> {
     match outcome {
         Ok(result) => finish(head, now, r#","res":"#, result),
-        Err(error) if is_not_run(error) => finish_not_run(head, now, errors::sent(error)),
+        Err(error) if error.is_not_run() => finish_not_run(head, now, errors::sent(error)),
         Err(error) => {
             finish(head, now, r#","error":"#, &Value::from(errors::sent(error)).to_string())
         }
@@ -403,7 +403,7 @@ pub(crate) fn write_outcomes(outcomes: &[Outcome], limit: usize) -> String {
         Ok(result) => format!(r#"{{"res":{result}}}"#),
         Err(error) => {
             let sent = Value::from(errors::sent(error));
-            format!(r#"{{"not_run":{},"error":{sent}}}"#, is_not_run(error))
+            format!(r#"{{"not_run":{},"error":{sent}}}"#, error.is_not_run())
         }
     };
     let mut items: Vec<String> = outcomes.iter().map(write).collect();
@@ -430,15 +430,6 @@ fn outcome_in<'a>(response: &Fields<'a>) -> Result<&'a str, WireError> {
     match response.get("error") {
         Some(error) => Err(WireError::read(error, is_not_run)),
         None => Ok(response.get("res").unwrap_or("null")),
-    }
-}
-
-/// Returns whether the call can fail over, because no action was run here.
-pub(crate) fn is_not_run(error: &ActError) -> bool {
-    match error {
-        ActError::NotFound { .. } | ActError::Overloaded { .. } => true,
-        ActError::Failed(failure) => failure.is_not_run(),
-        _ => false,
     }
 }
 

@@ -32,6 +32,7 @@ mod large_calls;
 mod limits;
 mod misdelivery;
 mod moving;
+mod nested_failures;
 mod outliers;
 mod repeats;
 mod reserved;
