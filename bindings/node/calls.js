@@ -2,7 +2,7 @@
 // The incoming and outgoing calls of a node or of a Seneca instance.
 
 const { inspect } = require('node:util')
-const { isReported, refused } = require('./errors')
+const { declaresNotRun, refused } = require('./errors')
 const { Deadline, Slots, Tasks, notSent, repeatIfOverloaded, startTimer } = require('./waiting')
 
 // The agent's limit on the simultaneous calls of a connection, not counting nested calls.
@@ -189,7 +189,7 @@ function describe(thrown, detailsOf = asPlainJson) {
   }
   const message = text('message') ?? attempt(() => inspect(thrown)) ?? 'the handler has failed'
   // Even if a nested call didn't run, the handler itself did.
-  const isRefusal = attempt(() => thrown.notRun === true && !isReported(thrown))
+  const isRefusal = attempt(() => declaresNotRun(thrown))
   return {
     code: (text('code') || 'act_execute').slice(0, MAX_TEXT_CHARS),
     message: message.slice(0, MAX_TEXT_CHARS),

@@ -2,27 +2,27 @@
 
 /** An error from the agent, a call, or the connection to the agent. */
 class GrapevineError extends Error {
-  constructor(code, message, { details, notRun = false } = {}) {
+  constructor(code, message, options = {}) {
     super(String(message ?? code))
     this.code = String(code)
-    this.details = details
-    this.notRun = notRun
+    this.details = options.details
+    this.notRun = declaresNotRun(options)
   }
 }
 GrapevineError.prototype.name = 'GrapevineError'
 
-// The `notRun` of these errors doesn't apply to a handler that lets one of them escape.
-const reports = new WeakSet()
-
-/** Creates an error that this package reports, as opposed to one that a handler creates. */
+/**
+ * Creates an error that this package reports, as opposed to one that a handler creates. Its
+ * `notRun` doesn't apply to a handler that passes it on, so it isn't enumerable and copies lack it.
+ */
 function reported(code, message, options) {
   const error = new GrapevineError(code, message, options)
-  reports.add(error)
-  return error
+  return Object.defineProperty(error, 'notRun', { enumerable: false })
 }
 
-function isReported(error) {
-  return reports.has(error)
+/** Whether `notRun` was set on this object explicitly, rather than reported for a nested call. */
+function declaresNotRun(object) {
+  return object.notRun === true && Object.keys(object).includes('notRun')
 }
 
 /** Converts a reply's `error` field. */
@@ -59,7 +59,7 @@ async function traced(task) {
 
 /** An equal error with the current stack. Many requests can fail with the same object. */
 function copyOf(error) {
-  return Object.assign(reported(error.code, error.message), error)
+  return Object.assign(reported(error.code, error.message, { notRun: error.notRun }), error)
 }
 
 /** Returns `options`. Throws a TypeError unless it is an object that has only these names. */
@@ -111,8 +111,8 @@ module.exports = {
   checkOptions,
   checkString,
   copyOf,
+  declaresNotRun,
   errorOf,
-  isReported,
   milliseconds,
   refused,
   reported,

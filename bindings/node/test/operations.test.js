@@ -69,3 +69,29 @@ test('handlers fail as in the other front ends', async (t) => {
     await assert.rejects(node.act({ does }), { code: error, message: RegExp(says), notRun: not_run })
   }
 })
+
+const WAYS_TO_PASS_ON = {
+  rethrows: (error) => error,
+  spreads: (error) => ({ ...error, message: 'no receipt' }),
+  copies: (error) => Object.assign(new Error('no receipt'), error),
+  serializes: (error) => JSON.parse(JSON.stringify(error)),
+  wraps: (error) => new GrapevineError(error.code, 'no receipt', error),
+}
+
+for (const [way, passOn] of Object.entries(WAYS_TO_PASS_ON)) {
+  test(`a handler that ${way} a nested refusal has run`, async (t) => {
+    const node = await start(t, { listen: '127.0.0.1:0' })
+    await node.serve('cmd:print', () => {
+      throw new GrapevineError('busy', 'try another', { notRun: true })
+    })
+    await node.serve('cmd:one', async () => {
+      throw await node.act('cmd:print').catch(passOn)
+    })
+    await node.serve('cmd:all', async () => {
+      const [{ error }] = await node.actAll('cmd:print')
+      throw passOn(error)
+    })
+    await assert.rejects(node.act('cmd:one'), { code: 'busy', notRun: false })
+    await assert.rejects(node.act('cmd:all'), { code: 'busy', notRun: false })
+  })
+}
