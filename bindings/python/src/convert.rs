@@ -69,7 +69,7 @@ impl Problem {
         let Problem { code, text, details, not_run } = self;
         let details = details.and_then(|it| loads(py, &it).ok());
         let class = Imports::get(py)?.error.bind(py);
-        let error = class.call_method1("__new__", (class, &code, &text, &details, not_run))?;
+        let error = class.call_method1("__new__", (class, &code, &text, &details))?;
         error.setattr("code", code)?;
         error.setattr("text", text)?;
         error.setattr("details", details)?;

@@ -1,6 +1,7 @@
 """Runs the operations and handlers in tests/front_ends.json through Python and C."""
 
 import concurrent.futures
+import copy
 import ctypes
 import json
 import os
@@ -87,6 +88,25 @@ def test_handlers(node):
         with pytest.raises(Error, match=row["says"]) as raised:
             node.act({"does": row["does"]})
         assert (raised.value.code, raised.value.not_run) == (row["error"], row["not_run"])
+
+
+@pytest.mark.parametrize("duplicate", [copy.copy, lambda error: Error(*error.args)])
+def test_handler_that_raises_a_copy_of_a_nested_refusal_has_run(node, duplicate):
+    def call_one(call):
+        try:
+            node.act("cmd:print")
+        except Error as error:
+            raise duplicate(error) from error
+
+    def call_all(call):
+        raise duplicate(node.act_all("cmd:print")[0].error)
+
+    node.serve("cmd:print", lambda call: call.refuse("busy", "try another", not_run=True))
+    for pattern, handler in [("cmd:one", call_one), ("cmd:all", call_all)]:
+        node.serve(pattern, handler)
+        with pytest.raises(Error) as raised:
+            node.act(pattern)
+        assert (raised.value.code, raised.value.not_run) == ("busy", False)
 
 
 def fields(kind, names):

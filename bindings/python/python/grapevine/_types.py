@@ -23,7 +23,8 @@ class Error(Exception):
     _is_reported = False
 
     def __init__(self, code: str, text: str, details: Any = None, not_run: bool = False) -> None:
-        super().__init__(code, text, details, not_run)
+        # With `not_run` in `args`, `Error(*nested.args)` would claim that a handler hasn't run.
+        super().__init__(code, text, details)
         self.code, self.text, self.details, self.not_run = code, text, details, not_run
 
     def __str__(self) -> str:
