@@ -52,8 +52,14 @@ pub struct ReplyError {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub details: Option<Box<serde_json::Value>>,
     /// Whether a call failed before any action was run.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(flatten, serialize_with = "serialize_not_run")]
     pub not_run: bool,
+}
+
+/// Adds `reported`, so that a handler that replies with this error doesn't disown its own work.
+fn serialize_not_run<S: serde::Serializer>(not_run: &bool, to: S) -> Result<S::Ok, S::Error> {
+    let flags: &[&str] = if *not_run { &["not_run", "reported"] } else { &[] };
+    to.collect_map(flags.iter().map(|flag| (flag, true)))
 }
 
 impl ReplyError {

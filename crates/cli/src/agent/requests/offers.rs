@@ -58,6 +58,9 @@ struct ErrorFields {
     details: Option<Value>,
     #[serde(default)]
     not_run: bool,
+    /// Whether `not_run` is about a nested request, whose error the client has passed on.
+    #[serde(default)]
+    reported: bool,
 }
 
 /// The patterns that the client at the other end of a connection serves.
@@ -124,10 +127,10 @@ impl Offers {
         let bad = |text: &str| ReplyError::new("bad_request", format!("reply: {text}"));
         let answer = match (result, error) {
             (Some(_), Some(_)) => return Err(bad("send a `result` or an `error`, not both")),
-            (None, Some(ErrorFields { code, message, details, not_run })) => {
+            (None, Some(ErrorFields { code, message, details, not_run, reported })) => {
                 let failure =
                     Failure::new(code.unwrap_or_else(|| "act_execute".to_owned()), message);
-                let failure = if not_run { failure.not_run() } else { failure };
+                let failure = if not_run && !reported { failure.not_run() } else { failure };
                 Err(match details {
                     Some(details) => {
                         failure.with_details(serde_json::to_value(details).unwrap_or_default())

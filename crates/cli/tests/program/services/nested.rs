@@ -108,6 +108,33 @@ fn program_passes_a_call_on() {
 }
 
 #[test]
+fn program_that_replies_with_a_nested_error_has_run() {
+    let agent = serving(&[], &[]);
+    let mut program = agent.connect();
+    serve(&mut program, "cmd:order");
+    let mut caller = agent.connect();
+    send(&mut caller, 1, act("cmd:order"));
+    let (number, _) = next_call(&mut program);
+    send(&mut program, 1, act("cmd:none"));
+    let nested = program.reply()["error"].take();
+    assert_eq!(nested["not_run"], true);
+    program.done(json!({"do": "reply", "call": number, "error": nested}));
+    let error = caller.reply()["error"].take();
+    assert_eq!(error["code"], "act_not_found");
+    assert_eq!(error.get("not_run"), None);
+}
+
+#[test]
+fn command_that_ends_with_a_nested_error_has_run() {
+    let agent = serving(&[&format!("cmd:order={ACT} --json cmd:none")], &[]);
+    let mut caller = agent.connect();
+    send(&mut caller, 1, act("cmd:order"));
+    let error = caller.reply()["error"].take();
+    assert_eq!(error["code"], "command_failed");
+    assert_eq!(error.get("not_run"), None);
+}
+
+#[test]
 fn message_to_all_reaches_every_provider() {
     let server = serving(&[], &[]);
     let mut programs: Vec<_> = (0..2)
