@@ -5,6 +5,7 @@
 #[macro_use]
 extern crate grapevine_watchdog;
 
+mod aging;
 mod cases;
 mod detection;
 mod examples;
