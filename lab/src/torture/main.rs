@@ -37,7 +37,7 @@ struct Options {
     #[arg(long)]
     seed: Option<u64>,
     /// Run clusters of a realistic size, with default settings and one incident at a time
-    #[arg(long, conflicts_with_all = ["seconds", "lies", "without", "shrink"])]
+    #[arg(long, conflicts_with_all = ["seconds", "past", "lies", "without", "shrink"])]
     realistic: bool,
     /// Number of members, or a range (10-30 with --realistic)
     #[arg(long, default_value = "1-5", value_parser = parse_range)]
@@ -52,6 +52,9 @@ struct Options {
     /// Whether some members are always behind slow or long links (by default, in every third run)
     #[arg(long)]
     links: Option<bool>,
+    /// Whether clusters have full maps or idle for long (by default, in one run out of three)
+    #[arg(long)]
+    past: Option<bool>,
     /// Add a member that lies
     #[arg(long)]
     lies: bool,
@@ -151,6 +154,7 @@ fn report(options: &Options, totals: &Totals) -> ExitCode {
     let is_complete_run = options.without.is_empty()
         && options.faults.is_none()
         && options.links.is_none()
+        && options.past.is_none()
         && !options.lies;
     if is_complete_run && totals.runs >= RUNS_FOR_COVERAGE && !missing.is_empty() {
         println!("\nFAILED: these never occurred: {}", missing.join(", "));
@@ -225,6 +229,9 @@ impl Options {
         }
         let mut torture = Torture::new(plan);
         torture.deployment.has_keys = self.keys.unwrap_or(torture.deployment.has_keys);
+        if self.past.unwrap_or(torture.has_past_by_default()) {
+            torture.add_past();
+        }
         if self.has_links(seed) {
             torture.add_links();
         }
@@ -249,6 +256,9 @@ impl Options {
         }
         if let Some(links) = self.links {
             command += &format!(" --links {links}");
+        }
+        if let Some(past) = self.past {
+            command += &format!(" --past {past}");
         }
         if self.lies {
             command += " --lies";

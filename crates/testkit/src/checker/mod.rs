@@ -68,6 +68,8 @@ pub enum Rule {
     ReadinessIsAnnounced,
     /// All nodes agree soon after the last fault.
     Agreement,
+    /// With equal limits, no member refuses an entry that its owner has accepted.
+    CopiesHaveRoom,
     /// A table of members by name that is kept from events equals `members`.
     EventsMatchMembers,
     /// A table of entries by name that is kept from events equals `find`.
@@ -117,8 +119,13 @@ pub enum Rule {
     LeavingIsNotFailing,
     /// The key check refuses a step that would cut off a member.
     KeyStepsAreChecked,
-    /// On a network that has recovered, all members learn of a crash within three intervals.
+    /// On a network that has recovered, all members learn of a crash within three intervals, even
+    /// if one link is broken.
     CrashesAreDetectedInTime,
+    /// On a network that has recovered, small and large values spread as fast as its links allow.
+    ChangesSpreadInTime,
+    /// On a network that has recovered, the sides of a new partition soon find each other again.
+    PartitionsHealInTime,
     /// A write loop doesn't make a member exceed its send budget.
     WritersKeepToTheBudget,
     /// An idle cluster sends little besides heartbeats, and has no work left.

@@ -13,9 +13,11 @@ use crate::checker::Rule;
 use crate::torture::coverage::Operation;
 use crate::torture::deployment::{Seeding, keyring, understand_each_other};
 use crate::torture::excuse::Excuse;
-use crate::torture::finale::{DETECTION_ROUND_TRIPS, islands};
+use crate::torture::finale::islands;
+use crate::torture::past::refusal_over_limit;
 use crate::torture::plan::{Fault, FaultKind};
 use crate::torture::run::{Action, Fact, Process, Role, Run};
+use crate::torture::speed::DETECTION_ROUND_TRIPS;
 use crate::torture::workload::GROUP;
 use crate::torture::write_loop;
 
@@ -76,7 +78,8 @@ impl Run<'_> {
         let members = tables.events.differs_from_members(node);
         let entries = tables.events.differs_from(node, &found);
         let watched = tables.watch.differs_from(&found);
-        let miscounted = tables.incidents.differ_from(&node.stats());
+        let stats = node.stats();
+        let miscounted = tables.incidents.differ_from(&stats);
         let owners = node.owners("any key", usize::MAX, &MemberFilter::alive());
         let lost = tables.events.alive().iter().find(|(name, peer)| {
             let has_role = found.iter().any(|it| it.name == **name && &*it.key == "role");
@@ -86,6 +89,7 @@ impl Run<'_> {
             lost.map(|it| format!("{it:?} was not reported gone, but has no entries or shards"));
         let disagreement =
             search_that_differs(node, &found).map(|search| format!("{search} differs from find"));
+        self.check(Rule::CopiesHaveRoom, id, refusal_over_limit(&stats));
         self.check(Rule::SearchesAgree, id, disagreement);
         self.check(Rule::IncidentsAreCounted, id, miscounted);
         self.check(Rule::RestartsKeepEntries, id, lost);

@@ -12,6 +12,7 @@ use crate::torture::deployment::{Batching, Seeding};
 use crate::torture::excuse::Excuse;
 use crate::torture::links::Trait;
 use crate::torture::overload::Overload;
+use crate::torture::past::Past;
 use crate::torture::plan::FaultKind;
 use crate::torture::realistic::{Incident, Load};
 use crate::torture::zones::Zoning;
@@ -66,6 +67,7 @@ pub(super) enum Item {
     Seeding(Seeding),
     Zoning(Zoning),
     Batching(Batching),
+    Past(Past),
     Links(Trait),
     Overload(Overload),
     Operation(Operation),
@@ -181,6 +183,7 @@ impl fmt::Display for Item {
             Item::Seeding(seeding) => write!(f, "seeds {seeding:?}"),
             Item::Zoning(zoning) => write!(f, "zones {zoning:?}"),
             Item::Batching(batching) => write!(f, "batch periods {batching:?}"),
+            Item::Past(past) => write!(f, "past {past:?}"),
             Item::Links(kind) => write!(f, "links {kind:?}"),
             Item::Overload(overload) => write!(f, "overload {overload:?}"),
             Item::Operation(operation) => write!(f, "operation {}", <&str>::from(operation)),
@@ -198,6 +201,7 @@ fn all_items() -> impl Iterator<Item = Item> {
     let seedings = Seeding::VARIANTS.iter().copied().map(Item::Seeding);
     let zonings = Zoning::VARIANTS.iter().copied().map(Item::Zoning);
     let batchings = Batching::VARIANTS.iter().copied().map(Item::Batching);
+    let pasts = Past::VARIANTS.iter().copied().map(Item::Past);
     let links = Trait::VARIANTS.iter().copied().map(Item::Links);
     let overloads = Overload::VARIANTS.iter().copied().map(Item::Overload);
     let operations = Operation::VARIANTS.iter().copied().map(Item::Operation);
@@ -206,5 +210,5 @@ fn all_items() -> impl Iterator<Item = Item> {
     let checked = Rule::NoWrongFailure..Rule::JoinsAreQuick;
     let rules = Rule::VARIANTS.iter().copied().filter(move |rule| checked.contains(rule));
     let deployments = seedings.chain(zonings).chain(batchings).chain(links).chain(overloads);
-    deployments.chain(operations).chain(faults).chain(rules.map(Item::Check))
+    deployments.chain(pasts).chain(operations).chain(faults).chain(rules.map(Item::Check))
 }

@@ -1,5 +1,5 @@
 //! The end of a run. The faults are over, and the cluster has to become whole, quiet, and as quick
-//! to detect a crash as ever.
+//! as ever.
 
 use std::time::Duration;
 
@@ -8,21 +8,21 @@ use grapevine::{MemberFilter, MemberState};
 
 use crate::checker::{Checks, Rule};
 use crate::torture::excuse::Excuse;
-use crate::torture::plan::{Exit, Fault, FaultKind};
+use crate::torture::plan::{Exit, FaultKind};
 use crate::torture::run::{Action, Process, Run};
 use crate::torture::topics::RETENTION;
 
 /// The time between checks for agreement. Each takes N² comparisons of maps.
 const POLL: Duration = Duration::from_millis(200);
-/// The round trips in detecting a crash: one for the last heartbeat and the report, two for direct
-/// and relayed probes, and three for the suspicion.
-pub(super) const DETECTION_ROUND_TRIPS: u32 = 6;
 
 impl Run<'_> {
     pub(super) fn finale(&mut self) -> Result<(), Violation> {
-        use Action::{Share, SharingTick, SteadyWrite, Work};
+        use Action::{Churn, Share, SharingTick, SteadyWrite, Work};
         self.agenda.retain(|(_, action)| {
-            matches!(action, Work { .. } | SteadyWrite(_) | Share { .. } | SharingTick)
+            matches!(
+                action,
+                Work { .. } | SteadyWrite(_) | Share { .. } | SharingTick | Churn { .. }
+            )
         });
         self.unobserved_since = Some(self.now());
         self.engine().calm();
@@ -52,11 +52,14 @@ impl Run<'_> {
             }
         }
         self.check_subscribers();
+        if self.torture.past.is_some() {
+            self.stall()?;
+        }
         self.check_idle_cluster()?;
         self.check_verdicts();
         self.check_views();
         self.check_sharing_at_rest()?;
-        self.check_detection()
+        self.check_speed()
     }
 
     /// Waits without writes until all nodes are ready and agree, and returns whether they do.
@@ -252,34 +255,6 @@ impl Run<'_> {
             let problem = leftover.map(|it| format!("{} at {} is {}", it.name, it.peer, it.state));
             self.check(Rule::NamesReplaceOldEntries, id, problem);
         }
-    }
-
-    /// Crashes one member, and gives the others three intervals to notice.
-    fn check_detection(&mut self) -> Result<(), Violation> {
-        let running = self.running();
-        let victim = running[self.processes.len() % running.len()];
-        let tolerance = |id: &usize| {
-            with_core(&self.processes[*id].node, |core, _| core.config().detector.tolerance)
-        };
-        let mut intervals = 2.0 + running.iter().map(tolerance).fold(0.0, f64::max);
-        if self.active_faults().any(|fault| matches!(fault, Fault::Drift(..))) {
-            intervals *= 1.1;
-        }
-        if !self.torture.links.is_empty() {
-            // Observers allow for the queue of a link that has been congested.
-            intervals += 2.0;
-        }
-        self.stop(victim, Exit::Crash);
-        let limit = self.torture.deployment.config.interval.mul_f64(intervals)
-            + self.torture.links.round_trip() * DETECTION_ROUND_TRIPS;
-        self.idle_until(self.now() + limit)?;
-        for id in self.running() {
-            let problem = self.processes[id].lists_as_alive(&self.processes[victim]).then(|| {
-                format!("{} is alive {limit:.1?} after its crash", self.processes[victim].peer)
-            });
-            self.check(Rule::CrashesAreDetectedInTime, id, problem);
-        }
-        Ok(())
     }
 }
 

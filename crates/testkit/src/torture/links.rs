@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::PeerAddr;
 use grapevine::internals::{Draws, Purpose};
 use grapevine::sim::{Link, Sim};
+use grapevine::{Config, PeerAddr};
 use strum::VariantArray;
 
 use crate::torture::coverage::{Coverage, Item};
@@ -175,6 +175,14 @@ impl Links {
         let rate = self.rate().min(BYTES_PER_ROUND_TRIP / self.round_trip().as_secs_f64());
         let sending = Duration::from_secs_f64(bytes as f64 * BYTES_PER_BYTE / rate);
         self.round_trip() * ROUND_TRIPS + queue + sending
+    }
+
+    /// Like [`Links::time_for`], for a member with these settings.
+    pub(super) fn time_to_fetch(&self, bytes: usize, config: &Config) -> Duration {
+        // Some members are set up to fetch only a few small datagrams per round trip, of which
+        // headers and the other transfers take half.
+        let window = config.limits.transfer_datagrams * config.max_datagram;
+        self.time_for(bytes) + self.round_trip() * (bytes * 2 / window) as u32
     }
 
     /// How many remote members a change may pass through, if each passes it on to two others.

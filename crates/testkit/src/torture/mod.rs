@@ -14,12 +14,14 @@ mod links;
 mod operator;
 mod overload;
 mod own_events;
+mod past;
 mod plan;
 mod realistic;
 mod recovery;
 mod run;
 mod shared_keys;
 mod sharing;
+mod speed;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -37,6 +39,7 @@ pub use coverage::Coverage;
 pub use deployment::{Batching, Deployment, Seeding};
 pub use excuse::Excuse;
 pub use links::Links;
+pub use past::Past;
 use plan::pick;
 pub use plan::{Comeback, Exit, Fault, FaultKind, Plan, Planned, SuspendedClock, WriteLoop};
 pub use realistic::{Episode, Incident, Load, Realistic};
@@ -53,6 +56,8 @@ pub struct Torture {
     pub deployment: Deployment,
     /// The links that are always slow or long. Default: none; see [`Torture::add_links`].
     pub links: Links,
+    /// What makes the cluster old. Default: nothing; see [`Torture::add_past`].
+    pub past: Option<Past>,
     /// How many operations each application makes per second. Default: 0.05, 0.5 or 2.
     pub writes_per_second: f64,
     /// Whether each application also changes a key and renews a TTL four times a second. Default:
@@ -99,6 +104,7 @@ impl Torture {
             deployment: Deployment::random(&plan),
             sharing: Sharing::random(plan.seed),
             links: Links::default(),
+            past: None,
             plan,
             steady_writes: rng.u8(..5) == 0,
             writes_per_second: pick(&mut rng, [0.05, 0.5, 0.5, 2.0]),

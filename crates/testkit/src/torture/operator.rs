@@ -398,7 +398,7 @@ impl Run<'_> {
             .bind(peer.socket_addr())
             .initial("id", &id)
             .initial("role", "web")
-            .initial("blob", &"x".repeat(blob_bytes))
+            .initial("blob", &"x".repeat(self.size_that_fits(blob_bytes)))
             .initial(format!("only of {name}"), &true);
         for seed in &seeds {
             if self.torture.deployment.has_inventory && seed.parse::<PeerAddr>().is_err() {

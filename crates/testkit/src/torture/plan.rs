@@ -232,6 +232,12 @@ impl FaultKind {
     pub fn as_str(self) -> &'static str {
         self.into()
     }
+
+    /// Whether faults of this kind are in place before the first member starts.
+    pub(super) fn is_part_of_the_setup(self) -> bool {
+        use FaultKind::*;
+        matches!(self, Drift | OtherSettings | OtherZone | Distance | StalledSubscriber | DnsSubset)
+    }
 }
 
 impl std::str::FromStr for FaultKind {
@@ -457,7 +463,7 @@ fn span(kind: FaultKind, duration: Duration, rng: &mut Rng) -> (Duration, Durati
     use FaultKind::*;
     let second = Duration::from_secs(1);
     let length = match kind {
-        Drift | OtherSettings | OtherZone | Distance | StalledSubscriber | Recorder | DnsSubset => {
+        _ if kind.is_part_of_the_setup() || kind == Recorder => {
             return (Duration::ZERO, duration);
         }
         Lies => return (duration / 6, duration / 2),

@@ -173,6 +173,10 @@ pub(super) enum Action {
         count: u64,
     },
     SteadyWrite(usize),
+    /// An application replaces its previous key with the key of this number.
+    Churn {
+        count: u64,
+    },
     /// An application performs the operation on shared keys or topics with this number.
     Share {
         member: usize,
@@ -306,16 +310,21 @@ impl<'a> Run<'a> {
                 self.schedule(delay, Action::SteadyWrite(member));
             }
         }
-        for (index, planned) in plan.faults.iter().enumerate() {
-            if planned.from < plan.duration {
-                self.schedule(planned.from, Action::BeginFault(index));
-                self.schedule(planned.until.min(plan.duration), Action::EndFault(index));
-            }
-        }
         self.schedule(Duration::ZERO, Action::Monitor);
         self.schedule(Duration::ZERO, Action::Ping);
         if self.torture.sharing.is_some() {
             self.schedule(Duration::ZERO, Action::SharingTick);
+        }
+        if let Some(past) = self.torture.past {
+            self.begin_past(past)?;
+        }
+        for (index, planned) in plan.faults.iter().enumerate() {
+            if planned.from < plan.duration {
+                if !self.begun.contains_key(&index) {
+                    self.schedule(planned.from, Action::BeginFault(index));
+                }
+                self.schedule(planned.until.min(plan.duration), Action::EndFault(index));
+            }
         }
         self.work_for(plan.duration)
     }
@@ -378,6 +387,7 @@ impl<'a> Run<'a> {
             Action::Work { member, count } => self.work(member, count, &mut rng),
             Action::SteadyWrite(member) => self.steady_write(member),
             Action::Share { member, count } => self.share(member, count, &mut rng),
+            Action::Churn { count } => self.churn(count, &mut rng),
             Action::SharingTick => self.sharing_tick(),
             Action::Monitor => self.monitor(),
             Action::Ping => {
@@ -402,6 +412,7 @@ impl<'a> Run<'a> {
             Action::Start(member) => [3, member as u64],
             Action::Work { member, count } => [4, ((member as u64) << 32) + count],
             Action::Share { member, count } => [6, ((member as u64) << 32) + count],
+            Action::Churn { count } => [7, count],
             _ => [5, self.now().as_micros()],
         };
         Draws::new(self.torture.plan.seed, which).rng(Purpose::Program)
@@ -430,10 +441,7 @@ impl<'a> Run<'a> {
         let times = self.running().into_iter().map(|id| {
             with_core(&self.processes[id].node, |core, _| {
                 let bytes = core.members().bytes_on_the_wire() + core.stats().shared_bytes;
-                // Some members are set up to fetch only a few small datagrams per round trip, of
-                // which headers and the other transfers take half.
-                let window = core.config().limits.transfer_datagrams * core.config().max_datagram;
-                links.time_for(bytes) + links.round_trip() * (bytes * 2 / window) as u32
+                links.time_to_fetch(bytes, core.config())
             })
         });
         times.max().unwrap_or_default()

@@ -19,7 +19,7 @@ use crate::secs;
 use crate::torture::coverage::Operation;
 use crate::torture::excuse::Excuse;
 use crate::torture::run::{Process, Run};
-use crate::torture::sharing::{number_of, numbered};
+use crate::torture::sharing::{STORED_OVERHEAD_BYTES, number_of, numbered};
 
 /// How long a period may take if one clock measures it and another one runs at the opposite drift.
 const SHORTEST_SHARE: f64 = 0.89;
@@ -113,10 +113,19 @@ impl Run<'_> {
             // The write would let time pass.
             return;
         }
-        let quota = self.torture.deployment.config.limits.keys / 4;
-        let is_beyond_quota = matches!(content, Content::Value { .. })
-            && user.handle.get(&key).is_none()
-            && user.handle.list("").len() >= quota;
+        let limits = self.torture.deployment.config.limits;
+        let is_beyond_quota = match content {
+            Content::Value { bytes, .. } => {
+                let listed = user.handle.list("");
+                let others = || listed.iter().filter(|entry| entry.key != key);
+                let size_of = |key: &str, bytes| key.len() + bytes + STORED_OVERHEAD_BYTES;
+                let used: usize =
+                    others().map(|it| size_of(&it.key, it.value.as_msgpack().len())).sum();
+                let lacks_slot = user.handle.get(&key).is_none() && listed.len() >= limits.keys / 4;
+                lacks_slot || used + size_of(&key, bytes) > limits.map_bytes / 4
+            }
+            Content::Tombstone => false,
+        };
         let (operation, result) = match content {
             Content::Value { bytes, ttl: None } => {
                 (Operation::SetShared, user.handle.set(&key, &numbered(number, bytes)))

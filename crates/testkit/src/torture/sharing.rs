@@ -20,6 +20,8 @@ const TICK: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(200);
 /// The ordinary workload of a run can exceed a send budget of fewer bytes per second.
 const SMALL_BUDGET: f64 = 100_000.0;
+/// A message or a shared key counts toward `limits.map_bytes` with at most this many extra bytes.
+pub(super) const STORED_OVERHEAD_BYTES: usize = 300;
 /// The reserved keys under which a process keeps its messages.
 pub(super) const MESSAGE_PREFIX: &str = "grapevine/message/";
 
@@ -28,7 +30,7 @@ pub(super) const MESSAGE_PREFIX: &str = "grapevine/message/";
 pub struct Sharing {
     /// How many operations each application makes per second.
     pub operations_per_second: f64,
-    /// The number of different shared keys. With the limits of a run, 16 can have a value at once.
+    /// The number of different shared keys. With the usual limits, 16 can have a value at once.
     pub keys: usize,
     /// Whether all applications use them from the start. Otherwise some begin late or never.
     pub is_used_by_all: bool,
@@ -195,6 +197,7 @@ impl Run<'_> {
         if process.ready.is_none() || process.is_paused {
             return;
         }
+        let bytes = self.size_that_fits(bytes);
         let key = rng.usize(..sharing.keys);
         let topic = rng.usize(..TOPICS.len());
         match rng.u8(..32) {
@@ -208,7 +211,7 @@ impl Run<'_> {
             18..31 => self.publish(id, topic, bytes),
             _ => {
                 // Small messages must not overtake the large one, and some exceed the limit.
-                self.publish(id, topic, 3_000);
+                self.publish(id, topic, self.size_that_fits(3_000));
                 for _ in 0..rng.usize(..20) {
                     self.publish(id, topic, 0);
                 }

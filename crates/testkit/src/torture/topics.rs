@@ -16,7 +16,7 @@ use crate::torture::coverage::Operation;
 use crate::torture::excuse::Excuse;
 use crate::torture::plan::{Fault, SuspendedClock};
 use crate::torture::run::{Process, Run};
-use crate::torture::sharing::{number_of, numbered};
+use crate::torture::sharing::{STORED_OVERHEAD_BYTES, number_of, numbered};
 
 pub(super) const TOPICS: [&str; 2] = ["deploys", "кэш"];
 pub(super) const RETENTION: Duration = Duration::from_secs(60);
@@ -101,8 +101,10 @@ impl Run<'_> {
         self.count(Operation::Publish);
         let Err(error) = result else { return };
         let is_justified = match error {
-            Error::MapFull { .. } => {
-                self.processes[id].live_keys() >= self.torture.deployment.config.limits.keys
+            Error::MapFull { bytes: used, .. } => {
+                let limits = self.torture.deployment.config.limits;
+                self.processes[id].live_keys() >= limits.keys
+                    || used + bytes + STORED_OVERHEAD_BYTES > limits.map_bytes
             }
             Error::Overloaded { .. } => {
                 self.count(Operation::PublishTooFast);
@@ -113,7 +115,7 @@ impl Run<'_> {
         self.check(Rule::RejectionsAreJustified, id, (!is_justified).then(|| error.to_string()));
     }
 
-    /// Whether the retained messages of a process add up to a burst: half of its slots, or a second
+    /// Whether the retained messages of a process add up to a burst: half of its room, or a second
     /// of its send budget, or a mix of both.
     fn has_published_much(&self, id: usize) -> bool {
         let since = self.now() - RETENTION - self.engine().ttl_tolerance(RETENTION);
@@ -121,9 +123,15 @@ impl Run<'_> {
             |it: &&Publication| it.was_accepted && it.publisher == id && it.at >= since;
         let retained = || self.publications.iter().filter(is_retained);
         let bytes: usize = retained().map(|sent| sent.bytes + OVERHEAD_BYTES).sum();
-        let slots = self.torture.deployment.config.limits.keys / 4;
-        let share_of_slots = retained().count() as f64 / slots as f64;
-        share_of_slots * 2.0 + bytes as f64 / self.processes[id].budget() >= 1.0
+        let share_of_room: f64 = retained().map(|sent| self.share_of_room(sent)).sum();
+        share_of_room * 2.0 + bytes as f64 / self.processes[id].budget() >= 1.0
+    }
+
+    /// How much a message uses of the quarter of a map that is for messages, in keys or in bytes.
+    fn share_of_room(&self, sent: &Publication) -> f64 {
+        let limits = self.torture.deployment.config.limits;
+        let of_bytes = (sent.bytes + STORED_OVERHEAD_BYTES) as f64 / limits.map_bytes as f64;
+        4.0 * of_bytes.max(1.0 / limits.keys as f64)
     }
 
     /// Lets an application read its subscriptions, and checks what has arrived.
@@ -258,8 +266,11 @@ impl Run<'_> {
     fn was_displaced_on_its_way(&self, number: usize, transit: Duration) -> bool {
         let sent = &self.publications[number];
         let is_later = |it: &&Publication| it.was_accepted && it.publisher == sent.publisher;
-        let slots = self.torture.deployment.config.limits.keys / 4;
-        let successor = self.publications[number..].iter().filter(is_later).nth(slots);
+        let mut used = 0.0;
+        let successor = self.publications[number..].iter().filter(is_later).find(|it| {
+            used += self.share_of_room(it);
+            used > 1.0
+        });
         let is_healthy = self.is_network_healthy(sent.at) && self.outages.are_absent(sent.at);
         let under_way = if is_healthy { transit } else { RETENTION };
         successor.is_some_and(|it| it.at < sent.at + under_way)

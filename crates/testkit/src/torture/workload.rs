@@ -7,6 +7,7 @@ use grapevine::{MemberFilter, MemberState, Node, SetOptions, Update, Value};
 
 use crate::torture::Torture;
 use crate::torture::coverage::Operation;
+use crate::torture::past::{CHURN_BYTES_PER_SECOND, Past};
 use crate::torture::plan::{log_uniform, pick};
 use crate::torture::run::{Action, Run};
 
@@ -23,7 +24,9 @@ impl Torture {
     pub(super) fn bytes_per_second(&self) -> f64 {
         let sharing = self.sharing.map_or(0.0, |sharing| sharing.operations_per_second);
         let steady = if self.steady_writes { STEADY_BYTES_PER_SECOND } else { 0.0 };
-        (self.writes_per_second + sharing) * BYTES_PER_OPERATION + steady
+        let churn =
+            if self.past.is_some_and(Past::has_churn) { CHURN_BYTES_PER_SECOND } else { 0.0 };
+        (self.writes_per_second + sharing) * BYTES_PER_OPERATION + steady + churn
     }
 }
 
