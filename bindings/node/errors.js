@@ -22,7 +22,9 @@ function reported(code, message, options) {
 
 /** Whether `notRun` was set on this object explicitly, rather than reported for a nested call. */
 function declaresNotRun(object) {
-  return object.notRun === true && Object.keys(object).includes('notRun')
+  if (object.notRun !== true) return false
+  const own = Object.getOwnPropertyDescriptor(object, 'notRun')
+  return own ? own.enumerable || Boolean(own.get) : declaresNotRun(Object.getPrototypeOf(object))
 }
 
 /** Converts a reply's `error` field. */
