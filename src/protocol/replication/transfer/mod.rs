@@ -272,10 +272,17 @@ impl Transfers {
         Ok(())
     }
 
-    /// Whether a value is going to be fetched from anyone but `requester`.
+    /// Whether a value is going to be fetched from anyone but `requester`. While this node's own
+    /// requests come to nothing, the requester is better off asking the owner.
     pub(crate) fn can_promise(&self, members: &Members, name: &ValueKey, requester: &Path) -> bool {
         let member = members.of_generation(name.owner, name.generation);
+        let is_stuck = |transfer: &Transfer| {
+            // The first few may only show that the owner is farther away than this node thought.
+            transfer.requests.failures() >= outcome::MAX_FAILURES / 2
+                && transfer.name().is_some_and(|it| it.owner == name.owner)
+        };
         member.is_some_and(|member| member.map().awaits(&name.key).is_some())
+            && !self.running.iter().any(is_stuck)
             && self.values.get(&name.owner).is_some_and(|missing| missing.source.to != requester.to)
     }
 

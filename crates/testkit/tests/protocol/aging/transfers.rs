@@ -48,6 +48,25 @@ fn members_wait_for_one_copy_from_a_slow_owner() {
     assert!(times[4] < ms(1_500), "{times:?}");
 }
 
+#[test]
+fn member_that_cannot_get_a_value_keeps_nobody_waiting_for_it() {
+    for seed in 0..12 {
+        let sim = &unchecked_sim(seed);
+        let nodes = cluster(sim, 3);
+        let owner = nodes[0].addr();
+        let link = Link::UNLIMITED.with_bytes_per_second(125_000).with_delay(ms(20));
+        sim.set_links(owner, link.with_queue(ms(300)), link.with_queue(ms(300)));
+        sim.run_for(secs(20));
+        nodes[0].set("report", &"x".repeat(50_000)).unwrap();
+        sim.run_for(ms(250));
+        let mut readers = [&nodes[1], &nodes[2]];
+        readers.sort_by_key(|reader| reader.stats().bytes_received);
+        let [waiting, fetching] = readers;
+        sim.cut(&[owner], &[fetching.addr()]);
+        assert!(sim.run_until(secs(4), || waiting.get(owner, "report").is_some()), "seed {seed}");
+    }
+}
+
 fn time_to_spread(sim: &Sim, nodes: &[Node], writer: &Node, bytes: usize) -> Duration {
     let began = sim.elapsed();
     let key = format!("report/{began:?}");
