@@ -229,7 +229,8 @@ pub enum Error {
     /// the node itself.
     #[error("cannot forget {0}: it is alive; stop it and wait until it is reported as failed")]
     StillAlive(Name),
-    /// The node has left or was stopped. You can still read its last known state.
+    /// The node is leaving, has left or was stopped, so the operation had no effect. You can still
+    /// read its last known state.
     #[error("the node has stopped")]
     Stopped,
     /// The node stopped because the named background thread panicked. Unless your logger or

@@ -22,7 +22,8 @@ pub use crate::runtime::ownership::find_planted;
 // Wiping keys.
 #[cfg(feature = "encryption")]
 pub use crate::keyring::secret::overwrite_the_stack;
-pub use crate::node::leaving::log_lost_writes;
+// Leaving.
+pub use crate::node::leaving::{DRAIN_TIME, Drain, log_lost_writes};
 pub use crate::node::plaintext::Listener;
 // Durations in JSON.
 pub use crate::member::{milliseconds, whole_milliseconds};

@@ -222,7 +222,10 @@ int gv_join(gv_node *node, const char *const *seeds, int timeout);
  *
  * A quarter of `timeout`, but at most a second, is reserved for leaving, and calls in progress get
  * the rest to finish. A negative timeout means one minute, or longer while other members are still
- * fetching the node's data. If you don't read any calls for a second, the queued calls fail over.
+ * fetching the node's data. Calls that you haven't read within a second fail over.
+ *
+ * The node stops being ready at once. Once you have answered the calls that it had accepted, new
+ * calls, writes and messages fail with "stopped", and gv_error_not_run returns 1.
  *
  * Fails with "not_replicated" if a shared key that this node wrote hasn't reached any other member,
  * with "not_saved" if the last save to `data_dir` failed, or with "leave_unconfirmed" if too few
@@ -237,9 +240,9 @@ int gv_leave_soon(gv_node *node, int timeout);
 int gv_stop(gv_node *node);
 
 /*
- * Frees the node. If it is still running, it first leaves the cluster, without waiting for calls in
- * progress. It waits while other members are still fetching its data, and for about a second if
- * nobody answers. Its port is released once its event and call handles have been freed too.
+ * Frees the node. If it is still running, it first leaves the cluster, and gives calls in progress
+ * up to four seconds. It waits while other members are still fetching its data, and for about a
+ * second if nobody answers. Its port is released once its event and call handles are freed too.
  */
 void gv_close(gv_node *node);
 

@@ -4,6 +4,7 @@ use serde::Serialize;
 use strum::IntoStaticStr;
 
 use crate::node::Node;
+use crate::protocol::Phase;
 
 /// Whether a node is participating in its cluster, as returned by [`Node::health`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, IntoStaticStr)]
@@ -23,7 +24,7 @@ pub enum Health {
     /// peers have all failed. Otherwise, the last survivor of a cluster would stop receiving
     /// requests.
     Isolated,
-    /// The node is leaving.
+    /// The node has begun to leave. It may still be finishing calls or handing over its data.
     Leaving,
     /// The node has left, was stopped or has panicked. [`Node::ensure_running`] tells a panic from
     /// the others.
@@ -44,7 +45,7 @@ impl Node {
             return Health::Stopped;
         }
         self.with_core(|core, _| match core.members().alive() {
-            _ if core.has_left() => Health::Leaving,
+            _ if core.phase() > Phase::Running => Health::Leaving,
             _ if !core.has_joined(None) => Health::Joining,
             _ if core.is_isolated() => Health::Isolated,
             [] => Health::Alone,
@@ -55,7 +56,7 @@ impl Node {
 
 impl Health {
     /// Returns `true` if your application should receive requests. A node is ready from the moment
-    /// it has received the cluster's state until it leaves or stops.
+    /// it has received the cluster's state until it begins to leave, or stops.
     pub fn is_ready(self) -> bool {
         !matches!(self, Health::Joining | Health::Leaving | Health::Stopped)
     }

@@ -1,19 +1,33 @@
-//! Leaving the cluster: first the handover, and then the announcement.
+//! Leaving the cluster: takes the node through each [`Phase`], and decides how long it may take.
 
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::node::{Inner, Node};
-use crate::protocol::Core;
 use crate::protocol::logging::Subject;
 use crate::protocol::saving::Saver;
+use crate::protocol::{Core, Phase};
 
 /// How long a node that is dropped waits for peers that don't answer.
 const DROP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long calls get to finish if the application hasn't chosen a timeout: a second for those that
+/// are queued to start, and three more to run.
+pub const DRAIN_TIME: Duration = Duration::from_secs(4);
+/// The most time that is set aside for what follows the drain.
+const AFTER_DRAIN: Duration = Duration::from_secs(1);
 /// Not everything that a leave waits for is an event, so it has to poll.
 const POLL: Duration = Duration::from_millis(10);
 const SHORTEST_POLL: Duration = Duration::from_millis(1);
+
+/// A service, whose calls have to finish before its node hands over its data.
+pub trait Drain: Send + Sync {
+    /// Stops accepting new calls, without blocking.
+    fn begin(&self);
+    /// Waits up to `timeout` for the accepted calls, and closes the service.
+    fn finish(&self, timeout: Duration);
+}
 
 /// What the time that is given to a leave means.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,9 +44,13 @@ impl Node {
     /// Blocks until enough peers have acknowledged the leave or `timeout` elapses. If every peer
     /// has just failed, nobody can acknowledge it, so the call takes the full `timeout`.
     ///
-    /// Before it announces the leave, the node hands over shared keys that no other member has
-    /// copied yet, and lets recently published messages spread. That may take half of `timeout`, or
-    /// nine tenths as long as it makes progress.
+    /// The node stops being [ready](Node::health) at once. If it has services, they first finish
+    /// their calls, for which they get all but a quarter of `timeout` (or a second, if that's less).
+    ///
+    /// From then on, writes and messages fail with [`Error::Stopped`]. Before it announces the
+    /// leave, the node hands over shared keys that no other member has copied yet, and lets
+    /// recently published messages spread. That may take half of the remaining time, or nine tenths
+    /// as long as it makes progress.
     ///
     /// ```
     /// # use grapevine::Node;
@@ -61,6 +79,21 @@ impl Node {
     pub fn leave_patiently(&self, patience: Duration) -> Result<(), Error> {
         self.inner.leave(patience, Limit::Soft)
     }
+
+    /// Begins a leave that another thread is going to finish. Returns `false` if it had already
+    /// begun. Not public API.
+    #[doc(hidden)]
+    pub fn begin_leaving(&self) -> bool {
+        self.ensure_running().is_ok() && self.inner.begin_draining()
+    }
+
+    /// Makes a leave drain this service first. Not public API.
+    #[doc(hidden)]
+    pub fn add_service(&self, service: Weak<dyn Drain>) {
+        let mut services = self.inner.services.lock();
+        services.retain(|service| service.strong_count() > 0);
+        services.push(service);
+    }
 }
 
 /// Logs the outcome of a leave whose caller gets no result, if shared keys may be lost.
@@ -76,8 +109,40 @@ impl Inner {
         log_lost_writes(&self.leave(DROP_TIMEOUT, Limit::Soft));
     }
 
-    fn leave(&self, timeout: Duration, limit: Limit) -> Result<(), Error> {
+    fn services(&self) -> Vec<Arc<dyn Drain>> {
+        self.services.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    fn begin_draining(&self) -> bool {
+        let is_first = self.backend.act(|core, _, out| core.enter_phase(Phase::Draining, out));
+        for service in self.services() {
+            service.begin();
+        }
+        is_first
+    }
+
+    /// Lets the services finish their calls, and returns the part of `timeout` that is left.
+    fn drain(&self, timeout: Duration, limit: Limit) -> Duration {
+        let now = || self.backend.read(|_, now| now);
+        let start = now();
+        let reserve = AFTER_DRAIN.min(if limit == Limit::Hard { timeout / 4 } else { timeout });
+        let time_for_calls = match limit {
+            Limit::Hard => timeout - reserve,
+            Limit::Soft => (timeout - reserve).max(DRAIN_TIME),
+        };
+        self.begin_draining();
+        let mut elapsed = Duration::ZERO;
+        for service in self.services() {
+            service.finish(time_for_calls.saturating_sub(elapsed));
+            elapsed = now() - start;
+        }
+        timeout.saturating_sub(elapsed).max(reserve)
+    }
+
+    fn leave(&self, total: Duration, limit: Limit) -> Result<(), Error> {
         let backend = &self.backend;
+        backend.check_running()?;
+        let timeout = self.drain(total, limit);
         backend.check_running()?;
         let start = backend.act(|core, now, out| {
             core.begin_handover(now, out);
@@ -105,7 +170,7 @@ impl Inner {
             time_left = time_left.max(timeout / 2);
         }
         let ended = self.await_confirmation(time_left, limit).and_then(|is_confirmed| {
-            if is_confirmed { Ok(()) } else { Err(Error::LeaveUnconfirmed(timeout)) }
+            if is_confirmed { Ok(()) } else { Err(Error::LeaveUnconfirmed(total)) }
         });
         self.stop();
         let saved = backend.read(|core, _| core.saver().map_or(Ok(()), Saver::check_latest));

@@ -122,6 +122,8 @@ struct Inner {
     claims: extension::Claims,
     /// The sockets of the services on this node.
     listeners: Mutex<Vec<std::sync::Weak<plaintext::Listener>>>,
+    /// The services that a leave has to drain first.
+    services: Mutex<Vec<std::sync::Weak<dyn leaving::Drain>>>,
     /// Completed once there is no more reason to warn about reads before the join.
     early_read_check: OnceLock<()>,
 }
@@ -188,6 +190,7 @@ impl Node {
             keys: KeyringReader::new(backend.read(|core, _| core.keyring().cloned())),
             claims: extension::Claims::default(),
             listeners: Mutex::default(),
+            services: Mutex::default(),
             early_read_check: OnceLock::new(),
             backend: Arc::new(backend),
         };

@@ -14,6 +14,7 @@ pub(crate) mod wire;
 mod path;
 mod congestion;
 mod readiness;
+mod phase;
 pub(crate) mod context;
 // Components.
 mod admission;
@@ -29,4 +30,5 @@ mod core;
 pub use context::output::{LogLine, Output};
 pub use core::Core;
 pub(crate) use join::JoinId;
+pub(crate) use phase::Phase;
 pub use replication::shared::SharedChange;

@@ -346,9 +346,10 @@ impl SharedWrite {
     /// write is on its disk, so that it would survive the whole cluster losing power.
     ///
     /// # Errors
-    /// - [`Error::NotReplicated`] on timeout. The write still stands, and spreads when it can.
+    /// - [`Error::NotReplicated`] on timeout, or if the node has stopped first. The write still
+    ///   stands, and spreads when it can.
     /// - [`Error::NotSaved`] if the write is replicated, but the disk failed or is too slow.
-    /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
+    /// - [`Error::ThreadPanicked`] if that is why the node has stopped.
     pub fn wait_replicated(&self, timeout: Duration) -> Result<(), Error> {
         self.wait_replicated_unless(timeout, &|| false)
     }
@@ -360,11 +361,15 @@ impl SharedWrite {
         timeout: Duration,
         is_canceled: &dyn Fn() -> bool,
     ) -> Result<(), Error> {
-        self.node.write(|core, now, out| {
+        let requested = self.node.write(|core, now, out| {
             core.request_receipt(now, self.change, out);
             core.save_at_once(self.change);
             Ok(())
-        })?;
+        });
+        // `Stopped` would mean that the write had no effect, and a leave may have handed it over.
+        if !matches!(requested, Err(Error::Stopped)) {
+            requested?;
+        }
         let is_settled = |core: &Core, _| {
             let has_tried_disk = core.saver().is_none_or(|saver| saver.has_attempted(self.change));
             has_tried_disk && core.is_replicated(self.change)
@@ -375,7 +380,11 @@ impl SharedWrite {
             has_settled || is_canceled()
         });
         if !has_settled {
-            self.node.ensure_running()?;
+            match self.node.ensure_running() {
+                // This waits for the last save.
+                Err(Error::Stopped) => self.node.stop(),
+                other => other?,
+            }
             if !self.node.with_core(|core, _| core.is_replicated(self.change)) {
                 return Err(self.node.with_core(|core, _| core.not_replicated(&self.key)));
             }

@@ -53,7 +53,8 @@ impl Problem {
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Problem {
-        Problem::new(error.code(), error.to_string())
+        let not_run = matches!(error, Error::Stopped);
+        Problem { not_run, ..Problem::new(error.code(), error.to_string()) }
     }
 }
 

@@ -111,7 +111,8 @@ pub unsafe extern "C" fn gv_act_soon(
 ) -> *mut gv_pending {
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
-        let call = unsafe { check(node, [pattern, data, options], timeout) }?;
+        let mut call = unsafe { check(node, [pattern, data, options], timeout) }?;
+        call.node.service.admit(&mut call.options, None);
         let task = Task::start(move || call.send())?;
         Ok(give(Pending { task, descriptor: OnceLock::new() }))
     })

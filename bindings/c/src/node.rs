@@ -129,9 +129,9 @@ pub unsafe extern "C-unwind" fn gv_join(
 
 fn leave(node: &Started, timeout: c_int) -> Result<(), Error> {
     if timeout < 0 {
-        node.service.leave_patiently(LEAVING_TIME)
+        node.node().leave_patiently(LEAVING_TIME)
     } else {
-        node.service.leave(duration(timeout))
+        node.node().leave(duration(timeout))
     }
 }
 
@@ -145,7 +145,9 @@ pub extern "C" fn gv_leave_soon(node: *mut gv_node, timeout: c_int) -> c_int {
     run(|| {
         let node = borrow(node)?;
         node.node().ensure_running()?;
-        Task::start_leave(move || log_lost_writes(&leave(&node, timeout)))?;
+        let leaving = node.clone();
+        Task::start_leave(move || log_lost_writes(&leave(&leaving, timeout)))?;
+        node.node().begin_leaving();
         Ok(0)
     })
 }
@@ -162,10 +164,16 @@ pub extern "C" fn gv_stop(node: *mut gv_node) -> c_int {
 
 #[unsafe(no_mangle)]
 pub extern "C" fn gv_close(node: *mut gv_node) {
+    // Handlers need the handle until the drain is over.
+    run(|| {
+        if let Ok(started) = borrow(node) {
+            log_lost_writes(&started.node().leave_patiently(CLOSING_TIME));
+        }
+        Ok(0)
+    });
     // Offers and other threads' calls would otherwise keep the node running.
     free(node, |started| {
         started.service.close();
-        log_lost_writes(&started.node().leave_patiently(CLOSING_TIME));
         started.node().stop();
     });
 }

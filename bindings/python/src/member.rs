@@ -244,6 +244,7 @@ impl Member {
         if context.is_none() {
             options.for_call = parent;
         }
+        self.with(|it| it.admit(&mut options, context.as_ref()))?;
         self.soon(move |service| {
             let mut call = service.call(message).options(options);
             if let Some(context) = &context {
@@ -306,8 +307,9 @@ impl Member {
     fn leave(&self, timeout: u64, is_default: bool) -> Result<Task> {
         let service = self.with(Service::clone)?;
         let leaving = host::Task::start_leave(move || {
-            let leave = if is_default { Service::leave_patiently } else { Service::leave };
-            leave(&service, Duration::from_millis(timeout))?;
+            let leave =
+                if is_default { grapevine::Node::leave_patiently } else { grapevine::Node::leave };
+            leave(service.node(), Duration::from_millis(timeout))?;
             Ok("{}".to_owned())
         });
         Ok(Task::new(leaving?))

@@ -25,7 +25,8 @@ impl Read<'_> {
     /// # Errors
     /// Returns [`Error::NotJoined`] if the node is still joining, and the answer would mislead.
     pub fn check(self, node: &Node) -> Result<(), Error> {
-        if node.health() != Health::Joining {
+        // A node may begin to leave before it has joined.
+        if !matches!(node.health(), Health::Joining | Health::Leaving) {
             return Ok(());
         }
         let joined = node.wait_joined(Duration::ZERO);

@@ -11,11 +11,15 @@ use crate::config::{ServiceConfig, config};
 use crate::pattern::Pattern;
 use crate::runtime::Runtime;
 use crate::sync::select;
+use crate::work::Phase;
 
 /// Publishes the patterns that other nodes can call now.
 pub(super) fn publish(runtime: &Runtime) -> Result<(), Error> {
     let Some(addr) = runtime.advertised() else { return Ok(()) };
-    if runtime.is_withdrawn() {
+    let draining = runtime.work.phase() > Phase::Running;
+    if draining && runtime.work.calls().is_empty() {
+        // There is no call left that could lead back to this node.
+        runtime.withdraw();
         return Ok(());
     }
     let patterns: Vec<String> = runtime.offered().iter().map(Pattern::to_string).collect();
@@ -30,7 +34,7 @@ pub(super) fn publish(runtime: &Runtime) -> Result<(), Error> {
     if patterns.is_empty() {
         return extension.delete();
     }
-    extension.set(Value::encode(&Advertisement { addr: addr.to_string(), patterns })?)
+    extension.set(Value::encode(&Advertisement { addr: addr.to_string(), patterns, draining })?)
 }
 
 /// Reserves the node for a service that other nodes can call. A node can have only one.

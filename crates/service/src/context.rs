@@ -10,6 +10,7 @@ use crate::message::Message;
 use crate::pattern::Pattern;
 use crate::pool::Pool;
 use crate::sync::{self, AtomicU64, Ordering};
+use crate::work::{Phase, Work};
 
 /// Starts at a random number, so that call IDs are unlikely to collide between processes.
 static LAST_ID: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(sync::unpredictable() >> 12));
@@ -34,6 +35,9 @@ pub(super) struct Metadata {
     pub(super) passed_here: Vec<Pattern>,
     /// The keys of the message that came from the caller's pattern, if the others are data.
     pub(super) pattern_keys: Option<Arc<[String]>>,
+    /// Whether the call has to run even if the service is stopping, because a call in progress
+    /// depends on it, or because nobody could send it elsewhere. This never goes on the wire.
+    pub(super) must_run: bool,
 }
 
 /// Information about the call being handled, such as its deadline and custom data.
@@ -73,6 +77,7 @@ struct Inner {
     /// The pattern of the action that answers.
     own: Pattern,
     pool: Arc<Pool>,
+    work: Arc<Work>,
     id: u64,
     /// The number of nested calls that the handler is waiting for.
     waits: AtomicU64,
@@ -103,12 +108,20 @@ impl Context {
         &self.inner.metadata.transaction
     }
 
+    /// Whether the service is stopping, and the call should be refused as not run if it is still
+    /// waiting in a queue. Not public API.
+    #[doc(hidden)]
+    pub fn should_fail_over(&self) -> bool {
+        !self.inner.metadata.must_run && self.inner.work.phase() >= Phase::Finishing
+    }
+
     pub(super) fn new(
         message: Arc<str>,
         metadata: Metadata,
         deadline: Instant,
         own: Pattern,
         pool: &Arc<Pool>,
+        work: &Arc<Work>,
     ) -> Context {
         let inner = Inner {
             message,
@@ -116,6 +129,7 @@ impl Context {
             deadline,
             own,
             pool: pool.clone(),
+            work: work.clone(),
             id: LAST_ID.fetch_add(1, Ordering::Relaxed),
             waits: AtomicU64::new(0),
         };
@@ -131,6 +145,11 @@ impl Context {
             CURRENT.set(outer);
         }
         result
+    }
+
+    /// Whether the call is handled by the service that has this work.
+    pub(super) fn is_part_of(&self, work: &Arc<Work>) -> bool {
+        Arc::ptr_eq(&self.inner.work, work)
     }
 
     pub(super) fn pattern_keys(&self) -> Option<Arc<[String]>> {

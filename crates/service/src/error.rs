@@ -69,7 +69,7 @@ pub enum ActError {
     /// The result can't be decoded as the requested type, is too large, or isn't an object, an
     /// array or null.
     InvalidResult(String),
-    /// The service was closed.
+    /// The service is draining or closed, so the call was not made.
     Stopped,
 }
 
@@ -113,6 +113,11 @@ impl ActError {
             | ActError::MessageTooLarge { .. }
             | ActError::Stopped => true,
         }
+    }
+
+    /// Returns whether the handler was withdrawn before it got the call.
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.code() == code::WITHDRAWN && self.is_not_run()
     }
 
     /// Returns whether another provider should get the call. An invalid message hasn't run either,
@@ -186,7 +191,7 @@ impl fmt::Display for ActError {
                  `service.message_bytes` on both nodes"
             ),
             ActError::InvalidResult(problem) => write!(f, "invalid result: {problem}"),
-            ActError::Stopped => f.write_str("the service is closed"),
+            ActError::Stopped => f.write_str("the service is closed or stopping"),
         }
     }
 }

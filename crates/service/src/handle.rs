@@ -2,45 +2,49 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use grapevine::support::Listener;
+use grapevine::support::{DRAIN_TIME, Drain, Listener};
 use grapevine::{Error, Node, Subscription};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::actions::Action;
-use crate::call::Call;
+use crate::call::{self, Call, CallOptions};
 use crate::client::directory::{PATTERNS, ServiceEvent, ServiceInfo};
 use crate::cluster;
 use crate::config::{LONGEST, ServiceConfig, config};
+use crate::context::Context;
 use crate::error::{ActError, Failure};
 use crate::lock::MutexGuard;
 use crate::message::IntoMessage;
 use crate::pattern::{IntoPattern, Pattern};
 use crate::runtime::Runtime;
+use crate::seneca::Mode;
 use crate::server::{Connections, Server, ServerKind};
 use crate::stats::{ServiceStats, read};
 use crate::sync::{self, Receiver, bounded};
 use crate::threads;
+use crate::work::{Calls, Phase};
 
-/// A draining service closes after this long without a call. Nodes that haven't heard about the
-/// withdrawal by then fail to connect, and call another provider.
-const QUIET_TIME: Duration = Duration::from_millis(500);
+/// A service that has callers drains for at least this long, so that they hear of the withdrawal
+/// before they fail to connect.
+const WITHDRAWAL_TIME: Duration = Duration::from_millis(500);
+/// Queued calls may still start during the first quarter of a drain, but for at most this long.
+/// That gets through a short queue, which there may be no other provider for.
+const STARTING_TIME: Duration = Duration::from_secs(1);
 /// How long a closing service waits for the calls in its inboxes to send their errors.
 const REFUSING_TIME: Duration = Duration::from_millis(200);
 /// A draining service refuses the calls in an inbox that has gone unread for this long.
 const UNREAD_TIME: Duration = Duration::from_secs(1);
-/// The most time that [`Service::leave`] sets aside for the node to leave the cluster.
-const LEAVING_TIME: Duration = Duration::from_secs(1);
 /// How often a draining service checks whether it is done.
 const DRAIN_PERIOD: Duration = Duration::from_millis(10);
 
 /// A running service, which offers actions to the cluster and calls actions on other nodes.
 ///
-/// Clone the handle to use the service from other threads. The service closes when its last handle
-/// is dropped. A handler that captures a handle keeps its own service open, so in that case call
-/// [`Service::close`] explicitly.
+/// Clone the handle to use the service from other threads. When its last handle is dropped, the
+/// service [drains](Service::drain) for up to four seconds, and closes. A handler that captures a
+/// handle keeps its own service open, so in that case call [`Service::leave`] explicitly.
 #[derive(Clone)]
 #[must_use = "the service closes when its last handle is dropped"]
 pub struct Service {
@@ -128,8 +132,9 @@ impl Service {
         let calls = bound_addr(&servers, ServerKind::Cluster).map(Listener::Calls);
         let plain = bound_addr(&servers, ServerKind::Plain).map(Listener::PlainCalls);
         let _listeners = [calls, plain].map(|listener| Some(listener?.register(node)));
-        let inner = Inner { runtime, servers, connections, directory_ended, _listeners };
-        Ok(Service { inner: Arc::new(inner) })
+        let inner = Arc::new(Inner { runtime, servers, connections, directory_ended, _listeners });
+        node.add_service(Arc::<Inner>::downgrade(&inner));
+        Ok(Service { inner })
     }
 
     /// Returns the node that this service runs on.
@@ -397,9 +402,13 @@ impl Service {
 
     /// Lets pending calls finish and then closes the service, for example before a restart.
     ///
-    /// The service withdraws its actions, and closes once it has been idle for half a second. If
-    /// that takes longer than `timeout`, it closes anyway and this returns `false`. Don't call this
-    /// from one of the service's own handlers, which would end up waiting for itself.
+    /// The service withdraws its actions, and refuses new calls in both directions unless a handler
+    /// may depend on them. Queued calls that haven't started within a second fail over. If the
+    /// others take longer than `timeout`, the service logs a warning and closes anyway, and this
+    /// returns `false`. The node keeps running.
+    ///
+    /// If a handler calls this, the service waits for the other handlers, and stays open for the
+    /// answer.
     ///
     /// ```
     /// # use grapevine_service::Service;
@@ -412,59 +421,16 @@ impl Service {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn drain(&self, timeout: Duration) -> bool {
-        let runtime = &self.inner.runtime;
-        let begun = sync::now();
-        {
-            let _publishing = runtime.publishing.lock();
-            // If this service is closed, the published actions may belong to its successor.
-            if !runtime.is_closed() {
-                runtime.withdraw();
-            }
-        }
-        runtime.stop_lingering();
-        let drained = self.wait_until_quiet(begun, timeout);
-        self.close();
-        drained
+        self.inner.drain(timeout)
     }
 
-    /// Waits until there has been no call for [`QUIET_TIME`]. Returns `false` if the service is
-    /// closed first, or if `timeout` has passed since `begun`.
-    fn wait_until_quiet(&self, begun: Instant, timeout: Duration) -> bool {
-        let runtime = &self.inner.runtime;
-        let mut requests_before = read(&runtime.counters.requests);
-        let mut quiet_since = begun;
-        loop {
-            let now = sync::now();
-            if now - begun >= UNREAD_TIME {
-                // The only thread that reads an inbox may be this one.
-                for inbox in runtime.inboxes() {
-                    if inbox.is_unread_since(now - UNREAD_TIME) {
-                        inbox.close();
-                    }
-                }
-            }
-            for pool in runtime.pools.all() {
-                pool.remove_expired();
-            }
-            let requests = read(&runtime.counters.requests);
-            if requests != requests_before || self.is_busy() {
-                requests_before = requests;
-                quiet_since = now;
-            }
-            if now - quiet_since >= QUIET_TIME {
-                return true;
-            }
-            if runtime.is_closed() || now - begun >= timeout {
-                return false;
-            }
-            let _ = runtime.ended.recv_timeout(DRAIN_PERIOD);
-        }
-    }
-
-    /// Returns whether a call is in progress, or data is still being sent.
-    fn is_busy(&self) -> bool {
-        let Inner { runtime, connections, .. } = &*self.inner;
-        runtime.has_pending() || connections.are_sending() || runtime.directory.is_sending()
+    /// Accepts a call that another thread is going to make with these options, so that a drain
+    /// which begins in between waits for it. If it isn't accepted now, it gets its error when it is
+    /// made. Not public API.
+    #[doc(hidden)]
+    pub fn admit(&self, options: &mut CallOptions, context: Option<&Context>) {
+        // The strictest mode, since it isn't known yet.
+        options.permit = call::admit(self.runtime(), options, context, Mode::Tell).ok();
     }
 
     /// [Drains](Service::drain) the service, and then [leaves](Node::leave) the cluster. A quarter
@@ -473,29 +439,7 @@ impl Service {
     /// # Errors
     /// Returns the same errors as [`Node::leave`].
     pub fn leave(&self, timeout: Duration) -> Result<(), Error> {
-        self.node().leave(self.finish_calls(timeout)?)
-    }
-
-    /// Like [`Service::leave`], but with [`Node::leave_patiently`]. Not public API.
-    #[doc(hidden)]
-    pub fn leave_patiently(&self, patience: Duration) -> Result<(), Error> {
-        self.node().leave_patiently(self.finish_calls(patience)?)
-    }
-
-    /// Closes the service before a leave, and returns the part of `timeout` that is left for that.
-    fn finish_calls(&self, timeout: Duration) -> Result<Duration, Error> {
-        let begun = sync::now();
-        let runtime = self.runtime();
-        let leaving_time = LEAVING_TIME.min(timeout / 4);
-        self.node().ensure_running()?;
-        let is_in_use = runtime.has_pending() || read(&runtime.counters.requests) > 0;
-        if is_in_use {
-            self.drain(timeout - leaving_time);
-        } else {
-            self.close();
-        }
-        let time_left = timeout.saturating_sub(sync::now() - begun);
-        Ok(time_left.max(leaving_time))
+        self.node().leave(timeout)
     }
 
     /// Closes the service, which withdraws its actions and stops accepting and making calls.
@@ -520,18 +464,111 @@ impl std::fmt::Debug for Service {
 
 impl Drop for Inner {
     fn drop(&mut self) {
+        let may_wait = self.runtime.node.ensure_running().is_ok() && !sync::thread::panicking();
+        // The last handle may belong to a handler, whose call would never end.
+        if may_wait && !threads::is_worker() && self.is_busy() {
+            self.drain(DRAIN_TIME);
+        }
         self.close();
     }
 }
 
-impl Inner {
-    fn close(&self) {
-        close(&self.runtime, &self.servers, &self.connections);
-        // That thread's handle would keep a dropped node running. In a forked child, nothing
-        // was closed, and there is no thread to wait for.
-        if self.runtime.is_closed() {
-            let _ = self.directory_ended.recv_timeout(threads::CLOSING_TIME);
+impl Drain for Inner {
+    fn begin(&self) {
+        if self.runtime.work.enter(Phase::Draining) {
+            cluster::publish_again(&self.runtime);
+            self.runtime.stop_lingering();
         }
+    }
+
+    fn finish(&self, timeout: Duration) {
+        self.drain(timeout);
+    }
+}
+
+impl Inner {
+    fn drain(&self, timeout: Duration) -> bool {
+        if self.is_forked() {
+            return false;
+        }
+        self.begin();
+        let work = &self.runtime.work;
+        if Context::current().is_some_and(|context| context.is_part_of(work)) {
+            return self.wait_while(timeout, || work.calls().incoming > 1);
+        }
+        let is_drained = self.wait_while(timeout, || self.is_busy());
+        self.close();
+        is_drained
+    }
+
+    /// Waits for the calls in progress, and returns whether they have all finished.
+    fn wait_while(&self, timeout: Duration, is_busy: impl Fn() -> bool) -> bool {
+        let runtime = &self.runtime;
+        let begun = sync::now();
+        let has_callers = read(&runtime.counters.requests) > 0 || self.connections.number() > 0;
+        let shortest = if has_callers { WITHDRAWAL_TIME.min(timeout) } else { Duration::ZERO };
+        while !runtime.is_closed() {
+            let waited = sync::now() - begun;
+            if waited >= STARTING_TIME.min(timeout / 4) {
+                self.fail_over(waited);
+            }
+            if waited >= shortest && !is_busy() {
+                return true;
+            }
+            if waited >= timeout {
+                let Calls { incoming, outgoing } = runtime.work.calls();
+                log::warn!(
+                    "{incoming} incoming and {outgoing} outgoing calls or messages were still in \
+                     progress after {timeout:.1?}, and were dropped; raise --leave-timeout for an \
+                     agent, or call `leave` with a longer timeout"
+                );
+                return false;
+            }
+            let _ = runtime.ended.recv_timeout(DRAIN_PERIOD);
+        }
+        !is_busy()
+    }
+
+    /// Gives back the calls that haven't started, although the drain has `waited` this long.
+    fn fail_over(&self, waited: Duration) {
+        let runtime = &self.runtime;
+        if runtime.work.enter(Phase::Finishing) {
+            runtime.directory.notify_changed();
+        }
+        for pool in runtime.pools.all() {
+            pool.remove_expired();
+            pool.fail_over();
+        }
+        for inbox in runtime.inboxes() {
+            inbox.fail_over();
+            // Accepted messages can't fail over, but the only thread that reads them may be this
+            // one.
+            if waited >= UNREAD_TIME && inbox.is_unread_since(sync::now() - UNREAD_TIME) {
+                inbox.close();
+            }
+        }
+    }
+
+    /// Returns whether a call is in progress, or data is still being sent.
+    fn is_busy(&self) -> bool {
+        let Inner { runtime, connections, .. } = self;
+        !runtime.work.calls().is_empty()
+            || connections.are_sending()
+            || runtime.directory.is_sending()
+    }
+
+    /// A forked child has no threads, and shares the sockets with a service that is still running.
+    fn is_forked(&self) -> bool {
+        matches!(self.runtime.node.ensure_running(), Err(Error::Forked))
+    }
+
+    fn close(&self) {
+        if self.is_forked() {
+            return;
+        }
+        close(&self.runtime, &self.servers, &self.connections);
+        // That thread's handle would keep a dropped node running.
+        let _ = self.directory_ended.recv_timeout(threads::CLOSING_TIME);
     }
 }
 
@@ -565,10 +602,6 @@ fn log_address(runtime: &Runtime) {
 }
 
 fn close(runtime: &Runtime, servers: &[Server], connections: &Connections) {
-    if matches!(runtime.node.ensure_running(), Err(Error::Forked)) {
-        // The sockets are shared with the parent process, where the service is still running.
-        return;
-    }
     let publishing = runtime.publishing.lock();
     if !runtime.close() {
         return;
@@ -601,7 +634,7 @@ fn close_inboxes(runtime: &Runtime) {
     }
     if had_calls {
         let deadline = sync::now() + REFUSING_TIME;
-        while runtime.has_pending() && sync::now() < deadline {
+        while !runtime.work.calls().is_empty() && sync::now() < deadline {
             sync::thread::sleep(DRAIN_PERIOD);
         }
     }

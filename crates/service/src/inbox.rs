@@ -96,12 +96,6 @@ impl Service {
     pub fn context(&self, id: u64) -> Option<Context> {
         self.runtime().inboxes().iter().find_map(|inbox| inbox.context(id))
     }
-
-    /// Returns whether any incoming or outgoing call is in progress.
-    #[doc(hidden)]
-    pub fn has_calls(&self) -> bool {
-        self.runtime().has_pending() || self.runtime().inboxes().iter().any(|inbox| inbox.len() > 0)
-    }
 }
 
 /// Why [`Inbox::add`] has failed.

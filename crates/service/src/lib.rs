@@ -59,6 +59,7 @@ mod message;
 mod config;
 mod stats;
 mod outliers;
+mod work;
 mod pool;
 mod context;
 // The wire.
@@ -92,3 +93,5 @@ pub use inbox::{Inbox, InboxError};
 pub use message::{CallMessage, IntoMessage, Message, message, typed_message};
 pub use pattern::{IntoPattern, Pattern, PatternError};
 pub use stats::{Latency, ProviderStats, ServiceStats};
+#[doc(hidden)]
+pub use work::Permit;

@@ -3,16 +3,18 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::actions::queue::gone_before;
 use crate::actions::{Delivery, Target};
 use crate::context::{Context, Metadata};
-use crate::error::{ActError, code};
+use crate::error::ActError;
 use crate::lock::Oneshot;
 use crate::net::budget::Reservation;
 use crate::pool::{Admission, Task};
-use crate::runtime::{Pending, Runtime};
+use crate::runtime::Runtime;
 use crate::seneca::{Mode, Outcome};
 use crate::stats::count;
 use crate::sync;
+use crate::work::Permit;
 
 /// How long a one-way message may run once it is accepted. Its sender isn't waiting, so this only
 /// keeps a hung handler from holding its slot forever.
@@ -21,6 +23,7 @@ const MESSAGE_TIME: Duration = Duration::from_secs(600);
 /// A call to local handlers.
 pub(crate) struct LocalCall<'a> {
     pub(crate) runtime: &'a Arc<Runtime>,
+    pub(crate) permit: &'a Permit,
     pub(crate) message: &'a Arc<str>,
     pub(crate) metadata: &'a Metadata,
     pub(crate) mode: Mode,
@@ -55,13 +58,16 @@ impl LocalCall<'_> {
         let pool = target.action.pool.clone();
         let outcome = Oneshot::new();
         let ends_at = if self.mode.is_tell() { sync::now() + MESSAGE_TIME } else { self.deadline };
+        // Once a message has left the pool's queue, its sender takes it as accepted.
+        let must_run = self.metadata.must_run || self.mode.is_tell();
         let job = Job {
             context: Context::new(
                 self.message.clone(),
-                self.metadata.clone(),
+                Metadata { must_run, ..self.metadata.clone() },
                 ends_at,
                 target.pattern.clone(),
                 &pool,
+                &self.runtime.work,
             ),
             target,
             message: self.message.clone(),
@@ -70,10 +76,12 @@ impl LocalCall<'_> {
             origin: self.origin.clone(),
             caller: self.caller,
             outcome: outcome.clone(),
-            pending: Pending::begin(self.runtime),
+            runtime: self.runtime.clone(),
+            _permit: self.permit.for_handler(),
         };
-        let task =
+        let mut task =
             Task::new(self.deadline, self.message.len(), move |admission| job.run(admission));
+        task.must_run = self.metadata.must_run;
         match self.origin {
             Origin::Handler => pool.run_first(task),
             Origin::Application | Origin::Remote { .. } => pool.run(task),
@@ -92,9 +100,8 @@ impl Started {
 
 /// Waits for the outcomes of a call to all, omitting handlers that have since been withdrawn.
 pub(crate) fn wait_for_all(started: Vec<Started>) -> Vec<Outcome> {
-    let is_withdrawn = |error: &ActError| error.code() == code::WITHDRAWN && error.is_not_run();
     let outcomes = started.into_iter().map(Started::wait);
-    outcomes.filter(|outcome| !outcome.as_ref().is_err_and(is_withdrawn)).collect()
+    outcomes.filter(|outcome| !outcome.as_ref().is_err_and(ActError::is_withdrawn)).collect()
 }
 
 struct Job {
@@ -106,13 +113,15 @@ struct Job {
     origin: Origin,
     caller: Option<u64>,
     outcome: Arc<Oneshot<Outcome>>,
-    pending: Pending,
+    runtime: Arc<Runtime>,
+    _permit: Permit,
 }
 
 impl Job {
     fn run(self, admission: Admission) {
         match admission {
-            Admission::Refused => self.outcome.give(Err(self.pending.runtime.overloaded())),
+            Admission::Refused => self.outcome.give(Err(self.runtime.overloaded())),
+            Admission::Withdrawn => self.outcome.give(Err(gone_before().into_error())),
             // The caller has given up.
             Admission::Expired => {}
             Admission::Granted if self.mode.is_tell() => self.run_message(),
@@ -131,7 +140,7 @@ impl Job {
             return;
         }
         let Err(error) = outcome else { return };
-        let counters = &self.pending.runtime.counters;
+        let counters = &self.runtime.counters;
         if let Origin::Remote { .. } = self.origin {
             count(&counters.request_errors);
         }

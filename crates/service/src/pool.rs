@@ -23,12 +23,16 @@ pub(crate) enum Admission {
     Refused,
     /// The deadline has passed while the task was waiting.
     Expired,
+    /// The service is stopping, so the call should fail over.
+    Withdrawn,
 }
 
 pub(crate) struct Task {
     deadline: Instant,
     /// The size of its message.
     bytes: usize,
+    /// Whether it stays in the queue when the service stops.
+    pub(crate) must_run: bool,
     work: Box<dyn FnOnce(Admission) + Send>,
 }
 
@@ -38,7 +42,7 @@ impl Task {
         bytes: usize,
         work: impl FnOnce(Admission) + Send + 'static,
     ) -> Task {
-        Task { deadline, bytes, work: Box::new(work) }
+        Task { deadline, bytes, must_run: false, work: Box::new(work) }
     }
 
     fn run(self, admission: Admission) {
@@ -251,6 +255,18 @@ impl Pool {
         self.state.lock().waiting.len()
     }
 
+    /// Gives back the waiting tasks that can run elsewhere.
+    pub(crate) fn fail_over(&self) {
+        let mut state = self.state.lock();
+        let (kept, withdrawn) = state.take_all().into_iter().partition(|task| task.must_run);
+        state.waiting = kept;
+        state.waiting_bytes = state.waiting.iter().map(|task| task.bytes).sum();
+        drop(state);
+        for task in withdrawn {
+            task.run(Admission::Withdrawn);
+        }
+    }
+
     /// Refuses all waiting and future work.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
@@ -288,7 +304,7 @@ mod tests {
                     begun.send(()).unwrap();
                     let _ = end.recv();
                 }
-                Admission::Refused | Admission::Expired => {
+                Admission::Refused | Admission::Expired | Admission::Withdrawn => {
                     refused.fetch_add(1, Ordering::SeqCst);
                 }
             });

@@ -22,7 +22,8 @@ use crate::pattern::compare::Compared;
 use crate::pool::Pools;
 use crate::seneca;
 use crate::stats::Counters;
-use crate::sync::{self, AtomicBool, AtomicU64, Ordering, Receiver, Sender, bounded};
+use crate::sync::{self, AtomicBool, Ordering, Receiver, Sender, bounded};
+use crate::work::{Phase, Work};
 
 pub(crate) struct Runtime {
     pub(super) node: Node,
@@ -52,39 +53,18 @@ pub(crate) struct Runtime {
     pub(super) directory: Directory,
     pub(super) keys: Keys,
     pub(super) counters: Arc<Counters>,
-    /// The number of outgoing calls and incoming requests in progress.
-    pending: AtomicU64,
+    pub(super) work: Arc<Work>,
     /// Whether the node has joined, and the directory has the actions that came with the join.
     joined: AtomicBool,
     has_warned_of_no_listener: AtomicBool,
-    withdrawn: AtomicBool,
     /// Held while the actions are published, so that the latest list is published last.
     pub(super) publishing: Mutex<()>,
-    closed: AtomicBool,
     /// Dropped when the service is closed. No value is sent.
     open: Mutex<Option<Sender<()>>>,
     pub(super) ended: Receiver<()>,
     started: Instant,
     /// The same moment in milliseconds since 1970, so that the wall clock is read only once.
     started_ms: u64,
-}
-
-/// A guard that counts a call or request as in progress.
-pub(super) struct Pending {
-    pub(super) runtime: Arc<Runtime>,
-}
-
-impl Pending {
-    pub(super) fn begin(runtime: &Arc<Runtime>) -> Pending {
-        runtime.pending.fetch_add(1, Ordering::SeqCst);
-        Pending { runtime: runtime.clone() }
-    }
-}
-
-impl Drop for Pending {
-    fn drop(&mut self) {
-        self.runtime.pending.fetch_sub(1, Ordering::SeqCst);
-    }
 }
 
 impl Runtime {
@@ -121,12 +101,10 @@ impl Runtime {
             keys,
             counters,
             config,
-            pending: AtomicU64::new(0),
+            work: Arc::default(),
             joined: AtomicBool::new(false),
             has_warned_of_no_listener: AtomicBool::new(false),
-            withdrawn: AtomicBool::new(false),
             publishing: Mutex::default(),
-            closed: AtomicBool::new(false),
             open: Mutex::new(Some(open)),
             ended,
             started,
@@ -166,12 +144,11 @@ impl Runtime {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.closed.load(Ordering::SeqCst)
+        self.work.phase() == Phase::Closed
     }
 
     /// Tells the cluster that this service no longer offers any actions.
     pub(super) fn withdraw(&self) {
-        self.withdrawn.store(true, Ordering::SeqCst);
         if let Some(extension) = self.extension.lock().as_ref() {
             // This fails only if the node has stopped, which withdraws the actions as well.
             let _ = extension.delete();
@@ -188,18 +165,10 @@ impl Runtime {
         }
     }
 
-    pub(super) fn is_withdrawn(&self) -> bool {
-        self.withdrawn.load(Ordering::SeqCst)
-    }
-
-    pub(super) fn has_pending(&self) -> bool {
-        self.pending.load(Ordering::SeqCst) > 0
-    }
-
     /// Closes the service. Returns `false` if it was already closed.
     pub(super) fn close(&self) -> bool {
         drop(self.open.lock().take());
-        !self.closed.swap(true, Ordering::SeqCst)
+        self.work.enter(Phase::Closed)
     }
 
     /// Converts a time to milliseconds since 1970.

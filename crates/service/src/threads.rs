@@ -15,6 +15,7 @@ const STACK_BYTES: usize = 512 << 10;
 /// for outgoing requests to be sent.
 pub(super) const CLOSING_TIME: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(1);
+const WORKER_NAME: &str = "grapevine-handler";
 
 /// Starts a thread that runs no user code.
 pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
@@ -24,7 +25,12 @@ pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Res
 
 /// Starts a thread for handlers, with the default stack size.
 pub(super) fn spawn_worker(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    support::spawn(thread::Builder::new().name("grapevine-handler".to_owned()), work).map(drop)
+    support::spawn(thread::Builder::new().name(WORKER_NAME.to_owned()), work).map(drop)
+}
+
+/// Whether this is a thread for handlers.
+pub(super) fn is_worker() -> bool {
+    thread::current().name() == Some(WORKER_NAME)
 }
 
 /// Waits up to `timeout` for a condition to become false.

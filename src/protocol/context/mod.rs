@@ -24,6 +24,7 @@ use crate::protocol::context::leave_progress::LeaveProgress;
 use crate::protocol::context::output::Output;
 use crate::protocol::logging::{DebugLimits, debug, is_on, log_at};
 use crate::protocol::path::{Path, ReplyBudget, Sender, Tokens};
+use crate::protocol::phase::Phase;
 use crate::protocol::readiness::Readiness;
 use crate::protocol::state::{KeyCache, Members, Progress, Record, Table};
 use crate::protocol::wire::{
@@ -119,6 +120,7 @@ pub(crate) struct Context {
     pub(crate) is_ahead_of_neighbors: bool,
     /// The estimated round trip to an arbitrary member. It is the first guess for each path.
     pub(crate) rtt: RttEstimator,
+    pub(crate) phase: Phase,
     pub(crate) leave_progress: Option<LeaveProgress>,
     pub(crate) path_states: PathStates,
     pub(crate) bursts: Bursts,
@@ -148,6 +150,7 @@ impl Context {
     pub(crate) fn new(config: Config, members: Members, now: Instant, mut rng: Rng) -> Self {
         Context {
             departures: Departures::new(config.interval),
+            phase: Phase::Running,
             leave_progress: None,
             is_ahead_of_neighbors: false,
             config,

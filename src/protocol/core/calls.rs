@@ -15,10 +15,10 @@ use crate::protocol::context::output::Output;
 use crate::protocol::core::Core;
 use crate::protocol::detector::ping::PingId;
 use crate::protocol::join::{Answer, JoinId};
-#[cfg(feature = "encryption")]
 use crate::protocol::logging::log_at;
 use crate::protocol::membership;
 use crate::protocol::membership::maps;
+use crate::protocol::phase::Phase;
 use crate::protocol::state::{Map, Members, Record};
 #[cfg(feature = "encryption")]
 use crate::protocol::wire::Seal;
@@ -39,7 +39,21 @@ impl Core {
 
     /// Whether this node has left.
     pub fn has_left(&self) -> bool {
-        self.broadcast.has_left()
+        self.cx.phase == Phase::Announcing
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        self.cx.phase
+    }
+
+    /// Moves on to a later phase of the leave. Returns `false` if the node has already reached it.
+    pub(crate) fn enter_phase(&mut self, phase: Phase, out: &mut Output) -> bool {
+        let old = self.cx.phase;
+        if phase > old {
+            self.cx.phase = phase;
+            log_at!(out, Debug, Membership, "leaving: the phase changes from {old} to {phase}");
+        }
+        phase > old
     }
 
     /// The settings.
@@ -222,7 +236,7 @@ impl Core {
         deadline: Option<Instant>,
         out: &mut Output,
     ) -> Result<u64, Error> {
-        self.unless_left(now, out, |core| maps::set(&mut core.cx, key, value, deadline))?
+        self.write(now, out, |core| maps::set(&mut core.cx, key, value, deadline))?
     }
 
     /// Like [`Core::set`], but fails if this node is overloaded.
@@ -272,7 +286,7 @@ impl Core {
         key: &str,
         out: &mut Output,
     ) -> Result<Option<u64>, Error> {
-        self.unless_left(now, out, |core| maps::delete(&mut core.cx, key))
+        self.write(now, out, |core| maps::delete(&mut core.cx, key))
     }
 
     /// Sets several keys, deleting any whose value is `None`. On error, nothing is changed.
@@ -288,7 +302,7 @@ impl Core {
         for key in changes.keys() {
             check_not_reserved(key)?;
         }
-        self.unless_left(now, out, |core| maps::set_many(&mut core.cx, changes))?
+        self.write(now, out, |core| maps::set_many(&mut core.cx, changes))?
     }
 
     /// Like [`Core::set_many`], but each member applies the changes atomically.
@@ -304,7 +318,7 @@ impl Core {
         for key in changes.keys() {
             check_not_reserved(key)?;
         }
-        self.unless_left(now, out, |core| maps::update(&mut core.cx, changes))?
+        self.write(now, out, |core| maps::update(&mut core.cx, changes))?
     }
 
     /// Makes the cluster forget a peer that has failed or left.
@@ -340,6 +354,7 @@ impl Core {
         if let Some(leave_progress) = &mut self.cx.leave_progress {
             leave_progress.await_answer(now);
         }
+        self.enter_phase(Phase::Announcing, out);
         self.step(now, out, |core| core.broadcast.leave(now, &mut core.cx.members));
     }
 
@@ -411,6 +426,20 @@ impl Core {
     pub fn peers(&self) -> impl Iterator<Item = (PeerAddr, MemberState)> + '_ {
         let peers = self.members().iter().map(|(peer, member)| (peer, member.listed_state()));
         peers.filter(|(_, state)| *state != MemberState::Forgotten)
+    }
+
+    /// Runs a [step](Core::step) that writes, or returns [`Error::Stopped`] once the handover has
+    /// begun. Every further write would prolong it.
+    pub(super) fn write<R>(
+        &mut self,
+        now: Instant,
+        out: &mut Output,
+        call: impl FnOnce(&mut Core) -> R,
+    ) -> Result<R, Error> {
+        if self.cx.phase >= Phase::HandingOver {
+            return Err(Error::Stopped);
+        }
+        Ok(self.step(now, out, call))
     }
 
     /// Runs a [step](Core::step), or returns [`Error::Stopped`] if this node has left.

@@ -8,6 +8,7 @@ use crate::protocol::context::leave_progress::LeaveProgress;
 use crate::protocol::context::output::Output;
 use crate::protocol::core::Core;
 use crate::protocol::layer::{Layer, Maps};
+use crate::protocol::phase::Phase;
 
 impl Core {
     /// Adds the layer that `create` returns, unless the node already has one of this type.
@@ -42,14 +43,14 @@ impl Core {
     /// Lets a layer write to this node's map.
     ///
     /// # Errors
-    /// The error from `write`, and [`Error::Stopped`] after [`Core::leave`].
+    /// The error from `write`, and [`Error::Stopped`] once the handover has begun.
     pub(crate) fn write_through<L: Layer, R>(
         &mut self,
         now: Instant,
         out: &mut Output,
         write: impl FnOnce(&mut L, &mut Maps<'_>) -> Result<R, Error>,
     ) -> Result<R, Error> {
-        self.unless_left(now, out, |core| {
+        self.write(now, out, |core| {
             let layer = core.layers.get_mut().ok_or(Error::Stopped)?;
             write(layer, &mut Maps(&mut core.cx))
         })?
@@ -59,10 +60,12 @@ impl Core {
     /// may be shorter than a batch period, and peers can fetch large values only while this node is
     /// still running.
     pub(crate) fn begin_handover(&mut self, now: Instant, out: &mut Output) {
+        if !self.enter_phase(Phase::HandingOver, out) {
+            return;
+        }
         self.step(now, out, |core| {
             let cx = &mut core.cx;
-            cx.leave_progress
-                .get_or_insert_with(|| LeaveProgress::new(now, &cx.table, cx.members.own().map()));
+            cx.leave_progress = Some(LeaveProgress::new(now, &cx.table, cx.members.own().map()));
             core.receipts.begin_leaving(core.table().changes());
             if !core.is_ready_to_leave(now, Duration::ZERO) {
                 core.broadcast.flush_at_once();

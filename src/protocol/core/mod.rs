@@ -41,6 +41,7 @@ use crate::protocol::membership::hearsay::{self, SentAs};
 use crate::protocol::membership::{self, NameConflicts, Refutation};
 use crate::protocol::membership::{maps, view};
 use crate::protocol::path::{ReplyBudget, Sender, Tokens};
+use crate::protocol::phase::Phase;
 use crate::protocol::replication::anti_entropy::{self, AntiEntropy};
 use crate::protocol::replication::broadcast::{Broadcast, Lag};
 use crate::protocol::replication::serve::Server;
@@ -295,7 +296,7 @@ impl Core {
             maps::expire(cx);
             shared::expire(cx);
             membership::forget_old_peers(cx);
-            if core.broadcast.has_left() {
+            if cx.phase == Phase::Announcing {
                 return;
             }
             core.observers.handle_deadline(cx, &mut core.isolation);

@@ -33,7 +33,7 @@ impl Core {
         system_clock: Option<u64>,
         out: &mut Output,
     ) -> Result<u64, Error> {
-        self.unless_left(now, out, |core| {
+        self.write(now, out, |core| {
             let cx = &mut core.cx;
             let Some(last) = changes.last() else { return Ok(0) };
             let since = cx.table.changes();

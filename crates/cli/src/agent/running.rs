@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, after, bounded, never};
-use grapevine::support::log_lost_writes;
+use grapevine::support::{DRAIN_TIME, log_lost_writes};
 use grapevine::{Error, Node, SharedKeys};
 use grapevine_embed::settings::Settings;
 use grapevine_service::Service;
@@ -24,7 +24,6 @@ use crate::agent::state::write_log::WriteLog;
 use crate::failure::Failure;
 use crate::http::HttpServer;
 use crate::protocol::{EventLine, Started};
-use crate::shell::FINISH_TIME;
 
 /// How long to wait at shutdown for output that is still being written.
 const FLUSH_TIME: Duration = Duration::from_secs(1);
@@ -64,9 +63,6 @@ pub struct Agent {
     pub own_keys: parking_lot::Mutex<OwnKeys>,
     /// Disconnects once the previous agent's clients have restored their keys, or are overdue.
     pub restored: Receiver<()>,
-    /// Set once the agent stops accepting new calls from its clients.
-    pub is_leaving: AtomicBool,
-    finishing: Once,
     /// With `--follow-parent`: whether a signal has arrived that will probably terminate the
     /// parent.
     pub parent_was_signaled: Arc<AtomicBool>,
@@ -140,7 +136,7 @@ impl Agent {
             control: setup.control,
             leave_timeout: args.leave_timeout,
             leave_patience: setup.leave_patience,
-            finish_time: args.leave_timeout.unwrap_or_default().max(FINISH_TIME),
+            finish_time: args.leave_timeout.unwrap_or_default().max(DRAIN_TIME),
             call_timeout: settings.service.timeout,
             joined: AtomicBool::new(false),
             end: setup.end,
@@ -153,8 +149,6 @@ impl Agent {
             quotas: Quotas::new(max_line_bytes),
             own_keys,
             restored: setup.restored,
-            is_leaving: AtomicBool::new(false),
-            finishing: Once::new(),
             parent_was_signaled: setup.parent_was_signaled,
             commands: parts.commands,
             keys: parts.keys,
@@ -224,26 +218,10 @@ impl Agent {
 
     /// Withdraws all actions, and waits up to `finish_time` for calls in progress.
     pub fn finish_calls(&self) {
-        self.is_leaving.store(true, Ordering::SeqCst);
-        self.finishing.call_once(|| {
-            let needs_drain = self.node.ensure_running().is_ok() && self.may_have_calls();
-            if needs_drain && !self.service.drain(self.finish_time) {
-                log::warn!(
-                    "calls or messages were still in progress after {:?}, and were dropped; raise \
-                     --leave-timeout to give them longer",
-                    self.finish_time
-                );
-                self.kill_commands();
-            }
-        });
-    }
-
-    /// Whether calls are in progress, or may be on their way from other members.
-    fn may_have_calls(&self) -> bool {
-        let listens = self.listens().iter().any(Option::is_some);
-        let is_provider = listens && !self.service.patterns().is_empty();
-        let is_caller = self.quotas.calls.is_used() || self.quotas.nested_calls.is_used();
-        is_provider || is_caller || self.service.has_calls()
+        self.node.begin_leaving();
+        if self.node.ensure_running().is_ok() && !self.service.drain(self.finish_time) {
+            self.kill_commands();
+        }
     }
 
     /// Reads the key file and the configuration file again.

@@ -325,19 +325,11 @@ impl Session {
     fn call(&self, id: &RawValue, mut act: Act) -> Result<Outcome, ReplyError> {
         let quotas = &self.agent.quotas;
         let quota = if act.is_nested() { &quotas.nested_calls } else { &quotas.calls };
-        // This comes before the check below, so that a leave either waits for the call or stops it.
         let share = quota.take(self.client, 1)?;
-        let may_be_of_handler = || act.is_nested() || self.offers.waiting() > 0;
-        if self.agent.is_leaving.load(Ordering::SeqCst) && !may_be_of_handler() {
-            return Err(ReplyError::new(
-                "stopped",
-                "the agent is leaving and accepts no new calls",
-            ));
-        }
         let memory = quotas.held_bytes.take_if_large(self.client, act.bytes)?;
         act.is_resumed = self.is_resumed;
         act.set_default_worker(self.offers.worker());
-        act.find_context(&self.agent);
+        act.accept(&self.agent);
         self.reply_later("call", id, Some(share), move |agent| {
             let _memory = memory;
             act.call(agent)
@@ -410,7 +402,7 @@ impl Session {
     /// Leaves on a separate thread, because the client may have to answer calls in the meantime.
     fn leave(&self, id: &RawValue) -> Result<Outcome, ReplyError> {
         // The first request always gets through, however many others are waiting.
-        let is_repeated = self.agent.is_leaving.swap(true, Ordering::SeqCst);
+        let is_repeated = !self.agent.node.begin_leaving();
         let share = is_repeated.then(|| self.agent.quotas.waits.take(self.client, 1));
         self.reply_later("leave", id, share.transpose()?, |agent| {
             log::info!("leaving on request");

@@ -89,7 +89,8 @@ impl From<Error> for ReplyError {
             Error::CutOff(_) => ", or use --force",
             _ => "",
         };
-        ReplyError::new(error.code(), format!("{error}{option}"))
+        let not_run = matches!(error, Error::Stopped);
+        ReplyError { not_run, ..ReplyError::new(error.code(), format!("{error}{option}")) }
     }
 }
 

@@ -221,7 +221,7 @@ impl Queue {
         let mut give_up_at = None;
         loop {
             let is_unwanted = calls.is_withdrawn && !self.is_read_by(delivery.caller);
-            if calls.is_closed || is_unwanted {
+            if calls.is_closed || is_unwanted || delivery.context.should_fail_over() {
                 return Err(gone_before());
             }
             let Some(problem) = calls.why_full(delivery, self.capacity) else { return Ok(calls) };
@@ -275,6 +275,19 @@ impl Queue {
         self.signal(&calls);
         let Some(call) = calls.waiting.remove(&id) else { return false };
         call.answer.try_send(answer).is_ok()
+    }
+
+    /// Gives back the unread calls that [can run elsewhere](Context::should_fail_over).
+    pub(crate) fn fail_over(&self) {
+        let mut calls = self.calls.lock();
+        for call in std::mem::take(&mut calls.unread) {
+            if !call.context.should_fail_over() {
+                calls.unread.push_back(call);
+            } else if let Some(waiting) = calls.waiting.remove(&call.context.id()) {
+                let _ = waiting.answer.try_send(Err(gone_before()));
+            }
+        }
+        self.signal(&calls);
     }
 
     /// Whether all waiting calls are unread and the application has been inactive since `time`.

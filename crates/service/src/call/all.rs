@@ -148,6 +148,7 @@ fn ask(attempt: &Attempt, provider: &Arc<Provider>) -> Result<Vec<Outcome>, ActE
         // The provider has withdrawn its action, so it has no handler that could miss the message.
         ActError::NotFound { .. } => Ok(Vec::new()),
         ActError::Unreachable { .. } if provider.is_withdrawn() => Ok(Vec::new()),
+        error if error.is_withdrawn() => Ok(Vec::new()),
         error => Err(error),
     }
 }

@@ -21,11 +21,12 @@ use crate::outliers::{Decision, Health, Record, Verdict};
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::Matcher;
-use crate::runtime::{Pending, Runtime};
+use crate::runtime::Runtime;
 use crate::seneca::json::Fields;
 use crate::seneca::{self, Mode, Outcome, WireError};
 use crate::stats::count;
 use crate::sync;
+use crate::work::{Permit, Phase};
 
 /// How many times a call is retried over a new connection to the same provider.
 const RECONNECTIONS: usize = 16;
@@ -35,6 +36,7 @@ const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
 /// A call in progress.
 pub(crate) struct Attempt {
     pub(crate) runtime: Arc<Runtime>,
+    pub(crate) permit: Arc<Permit>,
     /// The message: a JSON object without directives.
     pub(crate) message: Arc<str>,
     pub(crate) metadata: Metadata,
@@ -100,16 +102,18 @@ impl Attempt {
         if runtime.is_closed() {
             return Err(ActError::Stopped);
         }
-        let _under_way = Pending::begin(runtime);
         let fields = self.fields()?;
         self.wait_for_join(&fields)?;
-        match call(&fields) {
+        match runtime.work.await_transaction(&self.metadata.transaction, || call(&fields)) {
             // The service was closed during the call, and that caused the error.
             Err(
                 ActError::NotFound { .. }
                 | ActError::Unreachable { .. }
                 | ActError::Overloaded { .. },
             ) if runtime.is_closed() => Err(ActError::Stopped),
+            Err(error) if error.is_withdrawn() && runtime.work.phase() > Phase::Running => {
+                Err(ActError::Stopped)
+            }
             outcome => outcome,
         }
     }
@@ -222,7 +226,22 @@ impl Attempt {
     /// Returns the next place to try. Providers whose connection broke come last.
     fn next_place(&self, fields: &Fields<'_>, tried: &Tried) -> Option<Place> {
         let all_tried = [tried.excluded.as_slice(), tried.broken.as_slice()].concat();
-        self.place(fields, tried, &all_tried).or_else(|| self.place(fields, tried, &tried.excluded))
+        self.place(fields, tried, &all_tried)
+            .or_else(|| self.place(fields, tried, &tried.excluded))
+            .or_else(|| self.draining_place(fields, tried))
+    }
+
+    /// Returns a member that is draining. It still takes a nested call if it is waiting for the
+    /// handler that makes it.
+    fn draining_place(&self, fields: &Fields<'_>, tried: &Tried) -> Option<Place> {
+        self.context.as_ref()?;
+        let is_eligible = |provider: &Arc<Provider>| {
+            let is_named = |to: &Name| *to == provider.name || to.as_addr() == provider.peer;
+            !tried.has_excluded(provider) && self.to.as_ref().is_none_or(is_named)
+        };
+        let draining = self.runtime.directory.draining(fields, &self.metadata.passed);
+        let provider = draining.into_iter().find(is_eligible)?;
+        Some(Place::Remote(Offer { provider, record: Record::default() }))
     }
 
     fn place(
@@ -463,6 +482,7 @@ impl Attempt {
     pub(super) fn local_call(&self) -> LocalCall<'_> {
         LocalCall {
             runtime: &self.runtime,
+            permit: &self.permit,
             message: &self.message,
             metadata: &self.metadata,
             mode: self.mode,

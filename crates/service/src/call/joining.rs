@@ -10,6 +10,7 @@ use crate::error::ActError;
 use crate::seneca::Mode;
 use crate::seneca::json::Fields;
 use crate::sync;
+use crate::work::Phase;
 
 /// The most of its timeout that a call spends waiting for the join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,12 +26,13 @@ impl Attempt {
             return Ok(());
         }
         let timeout = self.deadline.saturating_duration_since(sync::now()).min(JOIN_TIMEOUT);
-        // The directory wakes this when an action is offered or the service is closed.
-        let is_over = || self.runtime.is_closed() || obstacle().is_none();
+        // The directory wakes this when an action is offered or the service is stopping.
+        let is_stopping = || self.runtime.work.phase() >= Phase::Finishing;
+        let is_over = || is_stopping() || obstacle().is_none();
         self.wait(|| self.runtime.node.wait_until(timeout, |_| is_over()));
         match obstacle() {
             None => Ok(()),
-            Some(_) if self.runtime.is_closed() => Err(ActError::Stopped),
+            Some(_) if is_stopping() => Err(ActError::Stopped),
             Some(error) => Err(ActError::NotJoined(error.to_string())),
         }
     }

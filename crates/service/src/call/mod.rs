@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
+use crate::actions::queue::Queue;
 use crate::call::attempt::Attempt;
 use crate::config::LONGEST;
 use crate::context::{Context, Metadata};
@@ -24,6 +25,7 @@ use crate::runtime::Runtime;
 use crate::seneca::{Mode, json, random_name};
 use crate::stats::count;
 use crate::sync;
+use crate::work::{Cause, Permit, Role};
 
 pub use all::Answer;
 
@@ -84,6 +86,10 @@ pub struct CallOptions {
     /// [inboxes](crate::Service::worker_inbox) while they drain.
     #[doc(hidden)]
     pub worker: Option<u64>,
+    /// See [`Service::admit`](crate::Service::admit).
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub permit: Option<Arc<Permit>>,
 }
 
 impl CallOptions {
@@ -99,6 +105,7 @@ impl CallOptions {
             detached: self.detached || earlier.detached,
             for_call: self.for_call.or(earlier.for_call),
             worker: self.worker.or(earlier.worker),
+            permit: self.permit.or(earlier.permit),
         }
     }
 
@@ -390,8 +397,14 @@ impl<'a> Call<'a> {
         message.retain(|key, _| !key.ends_with('$'));
         let message = serde_json::to_string(&message)
             .map_err(|error| ActError::InvalidMessage(error.to_string()))?;
+        let permit = match options.permit.take() {
+            Some(permit) => permit,
+            None => admit(runtime, &options, context.as_ref(), mode)?,
+        };
+        metadata.must_run = context.is_some() || !permit.is_early();
         let attempt = Attempt {
             runtime: runtime.clone(),
+            permit,
             message: message.into(),
             metadata,
             context,
@@ -409,6 +422,28 @@ impl<'a> Call<'a> {
         }
         Ok(attempt)
     }
+}
+
+/// Lets an outgoing call begin, unless the service is stopping and no handler can depend on it.
+pub(crate) fn admit(
+    runtime: &Runtime,
+    options: &CallOptions,
+    context: Option<&Context>,
+    mode: Mode,
+) -> Result<Arc<Permit>, ActError> {
+    let cause = || {
+        let has_calls = |inbox: &Arc<Queue>| inbox.is_read_by(options.worker) && inbox.len() > 0;
+        match context {
+            Some(_) if options.detached || mode.is_tell() => Cause::Detached,
+            Some(_) => Cause::Nested,
+            None if options.worker.is_none() => Cause::PossiblyNested,
+            None if runtime.inboxes().iter().any(has_calls) => Cause::PossiblyNested,
+            None => Cause::New,
+        }
+    };
+    // The cause only matters during a drain, and finding it takes the locks of the inboxes.
+    let admit = |cause| runtime.work.admit(Role::Caller, cause);
+    admit(Cause::New).or_else(|| admit(cause())).map(Arc::new).ok_or(ActError::Stopped)
 }
 
 /// Returns the time limit that a nested call inherits from the handler making it.

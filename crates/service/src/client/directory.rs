@@ -37,6 +37,9 @@ pub(crate) struct Advertisement {
     /// The address at which the node accepts calls, `ADDRESS:PORT`.
     pub(crate) addr: String,
     pub(crate) patterns: Vec<String>,
+    /// Whether the node only takes the calls that its own calls lead to.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) draining: bool,
 }
 
 /// The actions offered by one node, or by a service outside the cluster.
@@ -124,6 +127,8 @@ struct State {
     closed: bool,
     matcher: Matcher<Vec<Offer>>,
     known: BTreeMap<Source, Known>,
+    /// The members that have withdrawn their actions, but still have calls in progress.
+    draining: BTreeMap<PeerAddr, Draining>,
     rng: Rng,
 }
 
@@ -175,6 +180,17 @@ struct Known {
     generation: u64,
     /// The published value, as received.
     value: Option<Value>,
+}
+
+struct Draining {
+    provider: Arc<Provider>,
+    patterns: Vec<Pattern>,
+}
+
+impl Drop for Draining {
+    fn drop(&mut self) {
+        self.provider.retire(Retired::Withdrawn);
+    }
 }
 
 impl Known {
@@ -231,6 +247,7 @@ impl Directory {
             closed: false,
             matcher: Matcher::new(),
             known: BTreeMap::new(),
+            draining: BTreeMap::new(),
             rng: Rng::with_seed(sync::unpredictable()),
         };
         let directory = Directory {
@@ -286,6 +303,7 @@ impl Directory {
                 peers.push(*peer);
             }
         }
+        peers.extend(self.state.lock().draining.keys());
         for peer in peers {
             self.refresh(node, peer);
         }
@@ -305,6 +323,7 @@ impl Directory {
         if state.closed {
             return;
         }
+        state.draining.remove(&peer);
         let source = Source::Node(peer);
         let Some((generation, is_near)) = live else {
             self.withdraw(state, &source, Retired::Gone);
@@ -333,7 +352,9 @@ impl Directory {
             }
             return;
         }
-        let (addr, patterns) = match read(peer, &value) {
+        let published = value.decode::<Advertisement>().map_err(|error| error.to_string());
+        let is_draining = published.as_ref().is_ok_and(|published| published.draining);
+        let (addr, patterns) = match published.and_then(|published| read(peer, &published)) {
             Ok(published) => published,
             Err(problem) => {
                 self.common.counters.refuse(
@@ -345,6 +366,12 @@ impl Directory {
                 return;
             }
         };
+        if is_draining {
+            let provider = Arc::new(Provider::new(&addr, Some(&member), &self.common));
+            state.draining.insert(peer, Draining { provider, patterns });
+            self.withdraw(state, &source, Retired::Withdrawn);
+            return;
+        }
         let info = ServiceInfo { peer: Some(peer), name: Some(name), addr, patterns };
         let before = state.remove(&source);
         let event = match &before {
@@ -437,6 +464,18 @@ impl Directory {
         if has_action { Some(known.provider.clone()) } else { None }
     }
 
+    /// Returns the draining members that have an action for a message.
+    pub(crate) fn draining(
+        &self,
+        message: &impl Compared,
+        passed: &[Pattern],
+    ) -> Vec<Arc<Provider>> {
+        let state = self.state.lock();
+        let matches = |pattern: &Pattern| pattern.accepts(message) && !passed.contains(pattern);
+        let members = state.draining.values().filter(|it| it.patterns.iter().any(matches));
+        members.map(|member| member.provider.clone()).collect()
+    }
+
     /// Returns every provider that has an action for a message.
     pub(crate) fn all(&self, message: &impl Compared, passed: &[Pattern]) -> Vec<Arc<Provider>> {
         let state = self.state.lock();
@@ -525,6 +564,7 @@ impl Directory {
         let mut state = self.state.lock();
         state.closed = true;
         state.matcher = Matcher::new();
+        state.draining.clear();
         let known = std::mem::take(&mut state.known);
         let mut subscribers = self.subscribers.lock();
         subscribers.publish(&ServiceEvent::Stopped);
@@ -552,9 +592,8 @@ fn draw_two(rng: &mut Rng, len: usize) -> (usize, usize) {
     (first, (first + distance) % len)
 }
 
-/// Decodes and validates the actions that a node publishes.
-fn read(peer: PeerAddr, value: &Value) -> Result<(String, Vec<Pattern>), String> {
-    let published: Advertisement = value.decode().map_err(|error| error.to_string())?;
+/// Validates the actions that a node publishes.
+fn read(peer: PeerAddr, published: &Advertisement) -> Result<(String, Vec<Pattern>), String> {
     let mut addr: SocketAddr =
         published.addr.parse().map_err(|_| format!("{:?} is not ADDRESS:PORT", published.addr))?;
     if addr.ip().is_unspecified() {

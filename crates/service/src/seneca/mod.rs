@@ -287,8 +287,8 @@ impl<'a> Request<'a> {
             transaction: self.envelope.transaction().into(),
             custom: custom.map(Into::into),
             passed,
-            passed_here: Vec::new(),
             pattern_keys: pattern_keys.map(checked_pattern_keys).transpose()?,
+            ..Metadata::default()
         })
     }
 }

@@ -24,6 +24,7 @@ fn written_requests_are_read_back() {
     let timeout = Duration::from_millis(1_500);
     let passed = vec!["x:1".parse().unwrap()];
     let metadata = Metadata {
+        must_run: false,
         transaction: "000000000001".into(),
         custom: Some(r#"{"user":"anna"}"#.into()),
         pattern_keys: None,

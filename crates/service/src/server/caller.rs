@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::lock::{Condvar, Mutex, MutexGuard};
+use crate::net::handshake::Handshake;
 use crate::net::outbox::Outbox;
 use crate::server::ServerKind;
 use crate::sync::{AtomicBool, Ordering};
@@ -25,6 +26,8 @@ pub(crate) struct Caller {
     progress: Mutex<Progress>,
     /// Whether we have started reading requests. Until then, only the handshake may be sent.
     is_served: AtomicBool,
+    /// Whether it is a Grapevine node, which hangs up when it is asked to reconnect.
+    is_node: AtomicBool,
 }
 
 /// How far a connection has come.
@@ -73,6 +76,7 @@ impl Caller {
             kind,
             progress: Mutex::new(progress),
             is_served: AtomicBool::new(false),
+            is_node: AtomicBool::new(false),
         }
     }
 
@@ -86,8 +90,13 @@ impl Caller {
     }
 
     /// Records that we have started reading requests.
-    pub(crate) fn serve(&self) {
+    pub(crate) fn serve(&self, handshake: &Handshake) {
+        self.is_node.store(handshake.is_with_node, Ordering::SeqCst);
         self.is_served.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_node(&self) -> bool {
+        self.is_node.load(Ordering::SeqCst)
     }
 
     pub(crate) fn is_served(&self) -> bool {

@@ -40,6 +40,8 @@ const HELLOS: usize = 4_096;
 const CLOSING: u64 = 32;
 /// How long a closing service gives callers to switch to other providers.
 const MOVING_TIME: Duration = Duration::from_millis(300);
+/// The same for a member whose requests keep arriving, because it is too far away to have heard.
+const DISTANT_MOVING_TIME: Duration = Duration::from_secs(3);
 
 /// Who a server is meant for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -188,7 +190,7 @@ fn start_connection(
     let all = connections.clone();
     let started = threads::spawn("connection", move || {
         if let Some(handshake) = answer_handshake(&stream, accepted, &caller, &all, &runtime) {
-            caller.serve();
+            caller.serve(&handshake);
             Requests::serve(handshake, &caller, &runtime, kind);
         }
         caller.outbox.close();
@@ -262,6 +264,10 @@ impl Connections {
             let _ = caller.outbox.send(&line, sync::now());
         }
         threads::wait_while(MOVING_TIME, || self.number() > 0);
+        let is_recent = |it: &Candidate| Duration::from_millis(it.age(runtime)) < MOVING_TIME * 2;
+        threads::wait_while(DISTANT_MOVING_TIME, || {
+            self.select(|caller, _| caller.is_node()).iter().any(is_recent)
+        });
         for caller in &open {
             caller.outbox.close_sending();
         }

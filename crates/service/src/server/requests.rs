@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use crate::actions::queue::gone_before;
 use crate::actions::{Action, Delivery, Target};
 use crate::answers::Key;
 use crate::config::LONGEST;
@@ -18,12 +19,13 @@ use crate::net::lines::{BUDGET_TIMEOUT, Ending, Line, Lines};
 use crate::net::outbox::Unsent;
 use crate::net::pieces::LineRefused;
 use crate::pool::{Admission, Task};
-use crate::runtime::{Pending, Runtime};
+use crate::runtime::Runtime;
 use crate::seneca::{self, Envelope, Mode, Outcome, Request};
 use crate::server::ServerKind;
 use crate::server::caller::{Caller, Stage};
 use crate::stats::count;
 use crate::sync;
+use crate::work::{Cause, Permit, Role};
 
 /// How long an outdated connection stays open after its caller has been asked to reconnect.
 const LEAVING_TIME: Duration = Duration::from_secs(5);
@@ -32,6 +34,8 @@ const LEAVING_TIME: Duration = Duration::from_secs(5);
 const TAIL_BYTES: usize = 64;
 
 const NO_MEMORY: &str = "waiting messages use the whole memory budget (`service.buffered_bytes`)";
+const STOPPING: &str = "the service is stopping, and the sender doesn't wait for an answer; stop \
+                        the sender first, or have it make calls";
 
 /// The connection's key was removed, or the connection is plain although encryption is now
 /// required.
@@ -260,6 +264,16 @@ impl<'a> Requests<'a> {
             Vec::from_iter(runtime.actions.find_open(&fields, &metadata.passed, is_open))
         };
         let action = targets.first().ok_or_else(not_found)?.action.clone();
+        let cause = self.cause_of(request, &metadata);
+        metadata.must_run = cause != Cause::New;
+        let Some(permit) = runtime.work.admit(Role::Provider, cause) else {
+            if !request.sync {
+                runtime.counters.refuse("message_dropped", Some(caller.addr), &STOPPING);
+            }
+            // A member gets the same error as if it had already heard of the withdrawal.
+            let is_member = request.receiver.is_some();
+            return Err(if is_member { not_found() } else { gone_before().into_error() });
+        };
         let message = fields.without_directives();
         let Some(reservation) = Reservation::take(budget, message.len()) else {
             runtime.counters.refuse(code::OVERLOADED, Some(caller.addr), &NO_MEMORY);
@@ -284,11 +298,25 @@ impl<'a> Requests<'a> {
             targets,
             metadata,
             caller: Arc::downgrade(caller),
-            pending: Pending::begin(runtime),
+            runtime: runtime.clone(),
+            permit,
             reservation,
         };
-        pool.run(Task::new(deadline, bytes, move |admission| job.run(admission)));
+        let must_run = job.metadata.must_run;
+        let mut task = Task::new(deadline, bytes, move |admission| job.run(admission));
+        task.must_run = must_run;
+        pool.run(task);
         Ok(())
+    }
+
+    fn cause_of(&self, request: &Request<'_>, metadata: &Metadata) -> Cause {
+        if self.runtime.work.awaits(&metadata.transaction) {
+            Cause::Nested
+        } else if request.sync {
+            Cause::New
+        } else {
+            Cause::Unconfirmed
+        }
     }
 
     /// Refuses a line, echoing its ID if it is known.
@@ -339,14 +367,15 @@ struct Job {
     metadata: Metadata,
     /// Weak, so that a closed connection frees its descriptor.
     caller: Weak<Caller>,
-    pending: Pending,
+    runtime: Arc<Runtime>,
+    permit: Permit,
     /// The part of the memory budget that the message takes.
     reservation: Reservation,
 }
 
 impl Job {
     fn run(mut self, admission: Admission) {
-        let runtime = self.pending.runtime.clone();
+        let runtime = self.runtime.clone();
         let ready = self.prepare(admission, &runtime);
         let was_run = ready.is_ok();
         let outcome = ready.and_then(|()| self.deliver(&runtime));
@@ -384,6 +413,7 @@ impl Job {
                     self.deadline,
                     pattern,
                     &self.action.pool,
+                    &runtime.work,
                 ),
                 accept_by: self.deadline,
                 on_accepted: &mut || {},
@@ -392,6 +422,7 @@ impl Job {
         // The handlers run on other threads, and may keep running after we answer.
         let call = LocalCall {
             runtime,
+            permit: &self.permit,
             message: &self.message,
             metadata: &metadata,
             mode: self.mode,
@@ -416,6 +447,9 @@ impl Job {
     fn prepare(&mut self, admission: Admission, runtime: &Runtime) -> Result<(), ActError> {
         if admission == Admission::Refused {
             return Err(runtime.overloaded());
+        }
+        if admission == Admission::Withdrawn {
+            return Err(gone_before().into_error());
         }
         if admission == Admission::Granted {
             let bytes = self.message.len() + (self.action.parsed_bytes)(&self.message);
@@ -458,7 +492,7 @@ impl Job {
     ) {
         let bytes = self.message.len() + answer.len();
         let is_closing = admission == Admission::Refused && runtime.is_closed();
-        if is_closing || admission == Admission::Expired {
+        if is_closing || matches!(admission, Admission::Expired | Admission::Withdrawn) {
             // Don't block, because this thread may be serving another caller or closing the
             // service.
             caller.outbox.send_or_close_by(answer, sync::now());

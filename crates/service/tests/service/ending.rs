@@ -176,8 +176,7 @@ fn draining_waits_for_own_calls() {
         assert!(drained.join().unwrap());
     });
     assert_eq!(runs.load(Ordering::SeqCst), 1);
-    // The timeout is too short to tell that calls have stopped arriving.
-    assert!(!first(server()).drain(ms(1)));
+    assert!(first(server()).drain(ms(1)), "nothing was cut off");
 }
 
 /// A running request does not keep its connection open.
@@ -442,7 +441,7 @@ fn closing_does_not_wait_for_handlers() {
     caller.call("slow:1").tell().unwrap();
     gate.begun();
     let begun = Instant::now();
-    drop(provider);
+    provider.close();
     finds_offers(&caller, "slow:1", 0);
     assert!(begun.elapsed() < secs(20), "{:?}", begun.elapsed());
     gate.open();

@@ -38,6 +38,7 @@ mod repeats;
 mod reserved;
 mod sharding;
 mod stats;
+mod stopping;
 mod timeouts;
 mod to_all;
 mod zones;

@@ -495,10 +495,6 @@ impl Broadcast {
         }
     }
 
-    pub(crate) fn has_left(&self) -> bool {
-        self.leave.is_some()
-    }
-
     /// Whether enough peers have acknowledged the leave, out of the `listeners` that could.
     pub(crate) fn is_leave_confirmed(&self, listeners: usize) -> bool {
         self.leave.as_ref().is_some_and(|leave| leave.is_confirmed(listeners))

@@ -13,9 +13,10 @@ use std::time::Duration;
 
 use crate::config::Limits;
 use crate::instant::Instant;
-use crate::member::{MemberState, PeerAddr};
+use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::path::{Path, Sender};
+use crate::protocol::phase::Phase;
 use crate::protocol::replication::transfer::{Transfers, ValueKey};
 use crate::protocol::state::{Content, Entry, Members, ServedMap, ValueId, is_transient};
 use crate::protocol::wire::{
@@ -275,8 +276,8 @@ impl Server {
         while !self.queued.is_empty() {
             self.budget.refill(cx);
             // A leaving node has stopped writing, and has little time to pass on its last changes.
-            let has_left = cx.members.own_record().status.state() == MemberState::Left;
-            let available = if has_left { usize::MAX } else { self.budget.available() };
+            let is_leaving = cx.phase >= Phase::HandingOver;
+            let available = if is_leaving { usize::MAX } else { self.budget.available() };
             if available == 0 {
                 return;
             }

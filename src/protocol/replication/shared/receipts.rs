@@ -54,10 +54,6 @@ impl Receipts {
             self.replicated = since;
         }
         self.written = Some((change, key));
-        if let Some(leaving) = &mut self.leaving {
-            leaving.others.clear();
-            self.awaited = change;
-        }
     }
 
     /// Starts asking peers for a receipt that covers this change.

@@ -75,10 +75,11 @@ impl Act {
         self.options.worker.get_or_insert(worker);
     }
 
-    /// Resolves `for_call` in request order, because the client's reply to that call may be read
-    /// before this call's thread has started.
-    pub fn find_context(&mut self, agent: &Agent) {
+    /// Admits the call and resolves `for_call` in request order, because a `leave` or the reply to
+    /// that call may be read before this call's thread has started.
+    pub fn accept(&mut self, agent: &Agent) {
         self.context = self.options.for_call.and_then(|id| agent.service.context(id));
+        agent.service.admit(&mut self.options, self.context.as_ref());
     }
 
     /// Makes the call, and waits for its outcome.

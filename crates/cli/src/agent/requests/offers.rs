@@ -184,7 +184,7 @@ impl Offers {
     }
 
     /// The number of calls that the client still has to answer.
-    pub fn waiting(&self) -> usize {
+    fn waiting(&self) -> usize {
         self.inbox.as_ref().map_or(0, |inbox| inbox.waiting())
     }
 

@@ -1,13 +1,17 @@
 //! Limits how many commands run concurrently for one `--serve` pattern.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use grapevine_service::Context;
 use parking_lot::{Condvar, Mutex};
 
 /// The maximum number of commands per pattern, including commands that are waiting for their own
 /// calls. Each is a process that costs the agent four file descriptors.
 const MAX_PROCESSES: usize = 256;
+/// How often a waiting call checks whether the agent is stopping.
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
 
 /// The commands for one pattern.
 pub struct Jobs {
@@ -21,6 +25,8 @@ struct Counts {
     /// The commands that aren't waiting for a call of their own.
     busy: usize,
     all: usize,
+    /// The IDs of the calls that are waiting, oldest first.
+    waiting: VecDeque<u64>,
 }
 
 /// A permit to run a command, released on drop.
@@ -52,13 +58,25 @@ impl Jobs {
         self.limit
     }
 
-    /// Waits until another command may run. Returns `None` if that takes longer than `patience`.
-    pub fn take(self: &Arc<Jobs>, patience: Duration) -> Option<Job> {
-        let is_full =
-            |counts: &mut Counts| counts.busy >= self.limit || counts.all >= MAX_PROCESSES;
+    /// Waits until another command may run. Returns `None` if that takes longer than `patience`, or
+    /// if the call should fail over.
+    pub fn take(self: &Arc<Jobs>, patience: Duration, call: &Context) -> Option<Job> {
+        let deadline = Instant::now() + patience;
         let mut counts = self.counts.lock();
-        self.freed.wait_while_for(&mut counts, is_full, patience);
-        if is_full(&mut counts) {
+        counts.waiting.push_back(call.id());
+        let has_turn = loop {
+            let has_room = counts.busy < self.limit && counts.all < MAX_PROCESSES;
+            if has_room && counts.waiting.front() == Some(&call.id()) {
+                break true;
+            }
+            if Instant::now() >= deadline || call.should_fail_over() {
+                break false;
+            }
+            self.freed.wait_until(&mut counts, deadline.min(Instant::now() + CHECK_PERIOD));
+        };
+        counts.waiting.retain(|id| *id != call.id());
+        self.freed.notify_all();
+        if !has_turn {
             return None;
         }
         counts.busy += 1;
@@ -82,7 +100,7 @@ impl Drop for Job {
         }
         counts.all -= 1;
         state.has_ended = true;
-        self.jobs.freed.notify_one();
+        self.jobs.freed.notify_all();
     }
 }
 
@@ -93,7 +111,7 @@ impl JobHandle {
         let mut state = self.state.lock();
         if state.is_busy() {
             self.jobs.counts.lock().busy -= 1;
-            self.jobs.freed.notify_one();
+            self.jobs.freed.notify_all();
         }
         state.calls += 1;
         drop(state);

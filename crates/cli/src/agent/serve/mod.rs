@@ -139,7 +139,12 @@ impl Runner {
     /// half for the command or for another provider.
     fn wait_for_job(jobs: &Arc<Jobs>, context: &Context) -> Result<Job, service::Failure> {
         let patience = context.time_left() / 2;
-        let Some(job) = jobs.take(patience) else {
+        let job = jobs.take(patience, context);
+        if context.should_fail_over() {
+            let text = "the agent is stopping, so the command was not run";
+            return Err(service::Failure::new("withdrawn", text).not_run());
+        }
+        let Some(job) = job else {
             let text = format!(
                 "{} commands are already running, and none finished within {patience:.0?} (half \
                  of the call's remaining time)",

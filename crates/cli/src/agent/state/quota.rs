@@ -135,10 +135,6 @@ impl Quota {
     pub fn take_if_large(&self, client: Client, bytes: usize) -> Result<Option<Share>, ReplyError> {
         (bytes > SMALL_BYTES).then(|| self.take(client, bytes)).transpose()
     }
-
-    pub fn is_used(&self) -> bool {
-        self.usage.lock().total > 0
-    }
 }
 
 impl Drop for Share {

@@ -64,6 +64,34 @@ fn leaving_agents_finish_calls_under_way_and_refuse_new_ones() {
 }
 
 #[test]
+fn calls_that_wait_for_a_job_fail_over() {
+    let directory = TempDir::new().unwrap();
+    let gate = directory.path().join("gate");
+    fs::write(&gate, "").unwrap();
+    let command = format!("a:1=while [ -e {} ]; do sleep 0.05; done", quoted(&gate));
+    let options = ["--serve-jobs", "1", "--serve-timeout", "1m", "--leave-timeout", "1m"];
+    let server = serving(&[&command], &options);
+    let caller = calling(&server, &["a:1"]);
+    let mut talk = caller.connect();
+    let mut operator = server.connect();
+    for id in 0..3 {
+        send(&mut talk, id, act("a:1"));
+    }
+    until("they wait", || {
+        operator.done(json!({"do": "stats"}))["stats"]["service"]["requests"] == 3
+    });
+    send(&mut server.connect(), 1, json!({"do": "leave"}));
+    for _ in 0..2 {
+        let error = talk.reply()["error"].take();
+        assert!(error["code"] == "withdrawn" && error["not_run"] == true, "{error}");
+    }
+    assert_eq!(operator.done(json!({"do": "health"}))["health"], "leaving");
+    fs::remove_file(gate).unwrap();
+    assert_eq!(talk.reply().get("error"), None);
+    assert!(!server.terminate().err.contains("dropped"));
+}
+
+#[test]
 fn agent_that_follows_its_parent_outlasts_signals() {
     let mut agent = Agent::start(&["--stdio", "--follow-parent"]);
     for signal in [Signal::TERM, Signal::INT, Signal::HUP, Signal::TERM] {

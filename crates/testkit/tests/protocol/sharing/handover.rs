@@ -99,3 +99,11 @@ fn dead_network_does_not_hold_up_a_leave() {
         assert!(sim.elapsed() - start < PATIENCE + ms(50));
     });
 }
+
+#[test]
+fn write_that_was_handed_over_counts_as_replicated() {
+    let members = cluster(&checked_sim(1), 2);
+    let write = members[1].shared.set("flag", &true).unwrap();
+    members[1].node.leave_patiently(PATIENCE).unwrap();
+    write.wait_replicated(PATIENCE).unwrap();
+}

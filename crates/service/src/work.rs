@@ -1,0 +1,185 @@
+//! The calls in progress, and the phase that decides whether another one may begin.
+//!
+//! A draining service only accepts what its earlier calls may depend on. Its work can then only
+//! shrink, however much more it is offered.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use grapevine::support::CALLS_LOG_TARGET;
+
+use crate::lock::Mutex;
+
+/// How far a service has come in stopping. It never goes back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Phase {
+    #[default]
+    Running,
+    /// New calls are refused, but queued ones may still start.
+    Draining,
+    /// Calls that haven't started fail over, and the service waits for the rest.
+    Finishing,
+    Closed,
+}
+
+/// Why a call is being made, as far as this service can tell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// It is new work.
+    New,
+    /// It is a message from outside the cluster, whose sender wouldn't learn of a refusal.
+    Unconfirmed,
+    /// It has no context, but comes from an application whose handlers may not pass theirs on.
+    PossiblyNested,
+    /// A handler makes it, but it can outlast that handler. A chain of these could go on forever.
+    Detached,
+    /// A call in progress is waiting for it.
+    Nested,
+}
+
+/// Which end of a call this service is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Caller,
+    Provider,
+}
+
+/// A number of calls, by role. A local call counts as both.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Calls {
+    pub(crate) outgoing: usize,
+    pub(crate) incoming: usize,
+}
+
+impl Calls {
+    pub(crate) fn is_empty(self) -> bool {
+        self.outgoing + self.incoming == 0
+    }
+
+    fn of(&mut self, role: Role) -> &mut usize {
+        match role {
+            Role::Caller => &mut self.outgoing,
+            Role::Provider => &mut self.incoming,
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Work(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    phase: Phase,
+    all: Calls,
+    /// The calls that were accepted before the drain.
+    early: Calls,
+    /// The number of outgoing calls in each transaction.
+    transactions: HashMap<Arc<str>, usize>,
+}
+
+/// Counts a call as in progress until it is dropped.
+pub struct Permit {
+    work: Arc<Work>,
+    role: Role,
+    is_early: bool,
+}
+
+impl Work {
+    pub(crate) fn phase(&self) -> Phase {
+        self.0.lock().phase
+    }
+
+    /// Moves on to a later phase. Returns `false` if the service has already reached it.
+    pub(crate) fn enter(&self, phase: Phase) -> bool {
+        let mut state = self.0.lock();
+        if phase <= state.phase {
+            return false;
+        }
+        state.phase = phase;
+        let Calls { outgoing, incoming } = state.all;
+        drop(state);
+        log::debug!(
+            target: CALLS_LOG_TARGET,
+            "the service's phase changes to {}, with {incoming} incoming and {outgoing} outgoing \
+             calls in progress",
+            format!("{phase:?}").to_lowercase()
+        );
+        true
+    }
+
+    pub(crate) fn calls(&self) -> Calls {
+        self.0.lock().all
+    }
+
+    /// Lets a call begin, if the phase allows it.
+    pub(crate) fn admit(self: &Arc<Self>, role: Role, cause: Cause) -> Option<Permit> {
+        let mut state = self.0.lock();
+        let is_allowed = match (state.phase, cause) {
+            (Phase::Running, _) => true,
+            (Phase::Closed, _) | (_, Cause::New) => false,
+            (phase, Cause::Unconfirmed) => phase == Phase::Draining,
+            (_, Cause::PossiblyNested) => state.early.incoming > 0,
+            (_, Cause::Detached) => !state.early.is_empty(),
+            (_, Cause::Nested) => true,
+        };
+        let is_early = state.phase == Phase::Running;
+        is_allowed.then(|| self.count(&mut state, role, is_early))
+    }
+
+    /// Runs an outgoing call. Meanwhile, calls in the same transaction count as nested.
+    pub(crate) fn await_transaction<R>(
+        &self,
+        transaction: &Arc<str>,
+        call: impl FnOnce() -> R,
+    ) -> R {
+        *self.0.lock().transactions.entry(transaction.clone()).or_default() += 1;
+        let result = call();
+        let transactions = &mut self.0.lock().transactions;
+        match transactions.get_mut(transaction) {
+            Some(calls @ 2..) => *calls -= 1,
+            _ => drop(transactions.remove(transaction)),
+        }
+        result
+    }
+
+    /// Whether an outgoing call may be waiting for an incoming call in this transaction.
+    pub(crate) fn awaits(&self, transaction: &str) -> bool {
+        self.0.lock().transactions.contains_key(transaction)
+    }
+
+    fn count(self: &Arc<Self>, state: &mut State, role: Role, is_early: bool) -> Permit {
+        *state.all.of(role) += 1;
+        if is_early {
+            *state.early.of(role) += 1;
+        }
+        Permit { work: self.clone(), role, is_early }
+    }
+}
+
+impl Permit {
+    /// Whether the call was accepted before the drain.
+    pub(crate) fn is_early(&self) -> bool {
+        self.is_early
+    }
+
+    /// A permit for a local handler that this call runs.
+    pub(crate) fn for_handler(&self) -> Permit {
+        self.work.count(&mut self.work.0.lock(), Role::Provider, self.is_early)
+    }
+}
+
+impl std::fmt::Debug for Permit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Permit").finish_non_exhaustive()
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut state = self.work.0.lock();
+        *state.all.of(self.role) -= 1;
+        if self.is_early {
+            *state.early.of(self.role) -= 1;
+        }
+    }
+}
