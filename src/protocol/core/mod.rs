@@ -617,7 +617,9 @@ impl Core {
                     self.failure_notices.add(peer, generation)
                 }
                 Notice::Restarted(peer) => self.observers.restarted(cx, peer),
-                Notice::Suspected(peer) => self.suspicions.begin(cx, peer),
+                Notice::Suspected(peer) => {
+                    self.suspicions.begin(cx, peer, self.observers.relay_rtt(peer))
+                }
                 Notice::Returned(peer) => {
                     self.observers.refuted(cx.awake, &cx.members, peer);
                     self.suspicions.refuted(cx, peer);

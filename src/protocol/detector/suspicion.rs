@@ -38,6 +38,8 @@ struct Suspicion {
     began: AwakeInstant,
     /// The end of the current round or extension.
     due: AwakeInstant,
+    /// Allows for a refutation that has to come through other members.
+    shortest_round: Duration,
     rounds: u32,
     /// How many times this node has asked the suspect. `None` while it leaves that to other
     /// members.
@@ -74,7 +76,11 @@ pub(super) fn shortest_suspicion(interval: Duration) -> Duration {
 
 /// The time for one question to a peer and its answer.
 pub(super) fn round_with(cx: &Context, peer: PeerAddr) -> Duration {
-    shortest_suspicion(cx.config.interval) / ROUNDS + distance(cx, peer).unwrap_or_default()
+    round_of(cx, distance(cx, peer))
+}
+
+fn round_of(cx: &Context, rtt: Option<Duration>) -> Duration {
+    shortest_suspicion(cx.config.interval) / ROUNDS + rtt.unwrap_or_default()
 }
 
 /// The extension for a suspect that could be at any distance, and that the application doesn't rely
@@ -88,9 +94,11 @@ fn extension_for_distance(cx: &Context, suspect: PeerAddr) -> Duration {
 }
 
 impl Suspicions {
-    pub(crate) fn begin(&mut self, cx: &mut Context, peer: PeerAddr) {
+    /// Suspects a peer. It has a `relay_rtt` if this node only reaches it through other members.
+    pub(crate) fn begin(&mut self, cx: &mut Context, peer: PeerAddr, relay_rtt: Option<Duration>) {
         let asks = cx.rng.usize(..=cx.members.alive().len()) < ASKING as usize;
-        let due = cx.awake + round_with(cx, peer);
+        let shortest_round = round_of(cx, relay_rtt);
+        let due = cx.awake + round_with(cx, peer).max(shortest_round);
         debug!(
             cx,
             Detector,
@@ -103,6 +111,7 @@ impl Suspicions {
             peer,
             began: cx.awake,
             due,
+            shortest_round,
             rounds: 0,
             asked,
             rounds_ended: None,
@@ -163,7 +172,7 @@ impl Suspicions {
                 continue;
             }
             let peer = suspicion.peer;
-            let round = round_with(cx, peer);
+            let round = round_with(cx, peer).max(suspicion.shortest_round);
             suspicion.due = awake + round;
             suspicion.rounds += 1;
             if suspicion.asked.is_none() && may_miss(peer) {
@@ -242,7 +251,7 @@ mod tests {
         cx.path_state_mut(peers[1]).sample(now, Duration::from_millis(800));
         let rounds = [peers[0], peers[1]].map(|peer| {
             let mut suspicions = Suspicions::default();
-            suspicions.begin(cx, peer);
+            suspicions.begin(cx, peer, None);
             (suspicions.next_deadline().unwrap() - cx.awake).as_millis()
         });
         assert_eq!(rounds, [110, 900]);
@@ -254,7 +263,7 @@ mod tests {
         let status = cx.members.get(suspect).unwrap().status();
         membership::set_status(cx, suspect, status.with(MemberState::Failed));
         let mut suspicions = Suspicions::default();
-        suspicions.begin(cx, suspect);
+        suspicions.begin(cx, suspect, None);
         meanwhile(cx);
         while let Some(due) = suspicions.next_deadline() {
             cx.awake = due;
