@@ -117,7 +117,7 @@ impl Work {
         let is_allowed = match (state.phase, cause) {
             (Phase::Running, _) => true,
             (Phase::Closed, _) | (_, Cause::New) => false,
-            (phase, Cause::Unconfirmed) => phase == Phase::Draining,
+            (phase, Cause::Unconfirmed) => phase == Phase::Draining || !state.early.is_empty(),
             (_, Cause::PossiblyNested) => state.early.incoming > 0,
             (_, Cause::Detached) => !state.early.is_empty(),
             (_, Cause::Nested) => true,
