@@ -152,6 +152,10 @@ impl Context {
         Arc::ptr_eq(&self.inner.work, work)
     }
 
+    pub(super) fn must_run(&self) -> bool {
+        self.inner.metadata.must_run
+    }
+
     pub(super) fn pattern_keys(&self) -> Option<Arc<[String]>> {
         self.inner.metadata.pattern_keys.clone()
     }

@@ -202,6 +202,13 @@ impl Inbox {
         self.queue.len()
     }
 
+    /// Waits until there is something to receive. Returns `false` instead once the service is
+    /// stopping, and queued calls should fail over. Not public API.
+    #[doc(hidden)]
+    pub fn wait_unless_finishing(&self) -> bool {
+        self.queue.wait_unless_finishing()
+    }
+
     /// Waits until the calls for `pattern`, or all calls, are answered, and returns how many are
     /// left. Not public API.
     #[doc(hidden)]

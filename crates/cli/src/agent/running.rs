@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, after, bounded, never};
+use crossbeam_channel::{Receiver, Sender, after, never};
 use grapevine::support::{DRAIN_TIME, log_lost_writes};
 use grapevine::{Error, Node, SharedKeys};
 use grapevine_embed::settings::Settings;
@@ -21,12 +21,10 @@ use crate::agent::state::own_keys::{Awaited, OwnKeys};
 use crate::agent::state::quota::Quotas;
 use crate::agent::state::resume::{KnownPool, SETTLE_TIME};
 use crate::agent::state::write_log::WriteLog;
+use crate::agent::state::writing::{Replies, Writing};
 use crate::failure::Failure;
 use crate::http::HttpServer;
 use crate::protocol::{EventLine, Started};
-
-/// How long to wait at shutdown for output that is still being written.
-const FLUSH_TIME: Duration = Duration::from_secs(1);
 
 /// The allowance for everything in a request other than its message or result.
 const LINE_SLACK: usize = 64 << 10;
@@ -50,10 +48,9 @@ pub struct Agent {
     /// Set once a request has found that the node has joined.
     joined: AtomicBool,
     pub end: Sender<End>,
-    /// Threads with output to write hold a clone. At shutdown, `close` drops this one and waits
-    /// for them.
-    writing: Mutex<Option<Sender<()>>>,
-    written: Receiver<()>,
+    writing: Writing,
+    /// The connections whose clients will carry on with the next agent.
+    resuming: parking_lot::Mutex<Vec<Weak<Replies>>>,
     pub started: Instant,
     /// The maximum request length.
     pub max_line_bytes: usize,
@@ -125,7 +122,6 @@ impl Agent {
         // The largest string has to fit, even if each of its bytes needs an escape like `\u0000`.
         let min_line_bytes = settings.node.limits.value_bytes.saturating_mul(6).max(MIN_LINE_BYTES);
         let max_line_bytes = settings.service.message_bytes.max(min_line_bytes) + LINE_SLACK;
-        let (writing, written) = bounded(0);
         let own_keys =
             parking_lot::Mutex::new(OwnKeys::new(node.clone(), setup.ledger, setup.awaited));
         Agent {
@@ -140,8 +136,8 @@ impl Agent {
             call_timeout: settings.service.timeout,
             joined: AtomicBool::new(false),
             end: setup.end,
-            writing: Mutex::new(Some(writing)),
-            written,
+            writing: Writing::new(),
+            resuming: parking_lot::Mutex::default(),
             started: Instant::now(),
             max_line_bytes,
             write_log: args.log_shared_writes.then(WriteLog::default),
@@ -200,9 +196,17 @@ impl Agent {
     }
 
     /// Returns a token for a thread that has output to write. At shutdown, the agent waits until
-    /// all tokens are dropped, for up to `FLUSH_TIME`.
+    /// all tokens are dropped, for up to a second.
     pub fn writing(&self) -> Option<Sender<()>> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.writing.token()
+    }
+
+    /// Makes sure that a connection gets the `goodbye` event.
+    pub fn add_resuming(&self, replies: &Arc<Replies>) {
+        let replies = Arc::downgrade(replies);
+        let mut resuming = self.resuming.lock();
+        resuming.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&replies));
+        resuming.push(replies);
     }
 
     /// Lets calls in progress finish, and then leaves the cluster.
@@ -218,8 +222,13 @@ impl Agent {
 
     /// Withdraws all actions, and waits up to `finish_time` for calls in progress.
     pub fn finish_calls(&self) {
+        self.drain(self.finish_time);
+    }
+
+    /// Begins to leave, and waits up to `timeout` for calls in progress.
+    pub fn drain(&self, timeout: Duration) {
         self.node.begin_leaving();
-        if self.node.ensure_running().is_ok() && !self.service.drain(self.finish_time) {
+        if self.node.ensure_running().is_ok() && !self.service.drain(timeout) {
             self.kill_commands();
         }
     }
@@ -248,9 +257,10 @@ impl Agent {
         }
         self.service.close();
         self.kill_commands();
-        drop(self.writing.lock().unwrap_or_else(PoisonError::into_inner).take());
-        // A client that doesn't read must not keep the agent running.
-        let _ = self.written.recv_timeout(FLUSH_TIME);
+        for replies in self.resuming.lock().iter().filter_map(Weak::upgrade) {
+            replies.say_goodbye(self.writing());
+        }
+        self.writing.flush();
     }
 
     fn kill_commands(&self) {

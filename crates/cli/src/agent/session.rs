@@ -21,7 +21,7 @@ use crate::agent::requests::import::{Import, PendingImport};
 use crate::agent::requests::joining::wait_time;
 use crate::agent::requests::offers::Offers;
 use crate::agent::requests::order::{Lane, Order};
-use crate::agent::requests::request::{Request, RequestLine};
+use crate::agent::requests::request::{Drain, Request, RequestLine};
 use crate::agent::requests::requester::Interest;
 use crate::agent::requests::shared::{Attempt, Task};
 use crate::agent::requests::streams::{Stream, Subscribe};
@@ -29,6 +29,7 @@ use crate::agent::requests::waits::{Outcome, Wait};
 use crate::agent::running::{Agent, End};
 use crate::agent::state::quota::{Client, SMALL_BYTES, Share};
 use crate::agent::state::resume::{Known, KnownView, Resume};
+use crate::agent::state::writing::Replies;
 use crate::events::Events;
 use crate::lines::{Lines, Writer, wait_for_hang_up};
 use crate::protocol::{Reply, ReplyError, line, partial_reply_line, reply_line};
@@ -43,6 +44,7 @@ struct Session {
     agent: Arc<Agent>,
     client: Client,
     writer: Writer,
+    replies: Arc<Replies>,
     following: Option<Following>,
     /// Alive for as long as its stream is.
     copy: Weak<ClientCopy>,
@@ -51,6 +53,8 @@ struct Session {
     import: PendingImport,
     /// Whether the client has outlived an earlier agent.
     is_resumed: bool,
+    /// Whether the client has begun the leave with `drain`, and has yet to send `leave`.
+    owes_leave: bool,
     /// Requests stop waiting when this is dropped.
     interest: Interest,
     /// Cloned by threads that reply later. `None` on standard input and output.
@@ -157,12 +161,14 @@ impl Session {
             agent: agent.clone(),
             client,
             offers: Offers::new(agent, &writer),
+            replies: Replies::new(writer.clone()),
             writer,
             following: None,
             copy: Weak::new(),
             known: KnownView::default(),
             import: PendingImport::default(),
             is_resumed: false,
+            owes_leave: false,
             interest: Interest::new(agent),
             keep_open: None,
             order: Arc::default(),
@@ -212,6 +218,7 @@ impl Session {
     fn answer(&mut self, line: RequestLine) -> io::Result<()> {
         // Shutdown waits until this is dropped, after the reply or after the last event.
         let writing = self.agent.writing();
+        let _replying = self.replies.writing.token();
         let RequestLine { id, is_call, replies_to, request } = line;
         match request.and_then(|request| self.dispatch(&id, request)) {
             Ok(Outcome::Reply(reply)) => self.write(&reply_line(&id, Ok(reply))),
@@ -295,12 +302,14 @@ impl Session {
             | Request::KeyringRemove(query)
             | Request::KeyringEncryption(query)
             | Request::KeyringOff(query) => query.answer(agent)?,
+            Request::Drain(drain) => self.drain(id, &drain)?,
             Request::Leave => self.leave(id)?,
         })
     }
 
     fn resume(&mut self, Resume { waited_ms, first }: Resume) -> Outcome {
         self.is_resumed = !first;
+        self.agent.add_resuming(&self.replies);
         self.interest.waiting_since =
             waited_ms.and_then(|_| Instant::now().checked_sub(wait_time(waited_ms)));
         Outcome::DONE
@@ -399,12 +408,26 @@ impl Session {
         }
     }
 
-    /// Leaves on a separate thread, because the client may have to answer calls in the meantime.
-    fn leave(&self, id: &RawValue) -> Result<Outcome, ReplyError> {
-        // The first request always gets through, however many others are waiting.
+    fn drain(&mut self, id: &RawValue, drain: &Drain) -> Result<Outcome, ReplyError> {
+        let timeout = Duration::from_millis(drain.timeout_ms);
+        let share = self.begin_leaving()?;
+        self.owes_leave |= share.is_none();
+        self.reply_later("drain", id, share, move |agent| {
+            agent.drain(timeout);
+            Ok(Reply::Done {})
+        })
+    }
+
+    /// The first request to stop needs no share, so it gets through however many others wait.
+    fn begin_leaving(&self) -> Result<Option<Share>, ReplyError> {
         let is_repeated = !self.agent.node.begin_leaving();
-        let share = is_repeated.then(|| self.agent.quotas.waits.take(self.client, 1));
-        self.reply_later("leave", id, share.transpose()?, |agent| {
+        is_repeated.then(|| self.agent.quotas.waits.take(self.client, 1)).transpose()
+    }
+
+    /// Leaves on a separate thread, because the client may have to answer calls in the meantime.
+    fn leave(&mut self, id: &RawValue) -> Result<Outcome, ReplyError> {
+        let share = if take(&mut self.owes_leave) { None } else { self.begin_leaving()? };
+        self.reply_later("leave", id, share, |agent| {
             log::info!("leaving on request");
             agent.leave()?;
             Ok(Reply::Done {})
@@ -426,7 +449,7 @@ impl Session {
         let id_memory = agent.quotas.held_bytes.take_if_large(client, id.get().len())?;
         let id = id.to_owned();
         // Keep both the agent and the connection alive until the reply is written.
-        let pending = (agent.writing(), self.keep_open.clone());
+        let pending = (agent.writing(), self.replies.writing.token(), self.keep_open.clone());
         let reply = move || {
             let _held = (pending, id_memory);
             let mut text = reply_line(&id, work(&agent));

@@ -246,6 +246,10 @@ pub enum EventLine {
     Started(Started),
     /// A call for a client that serves its pattern.
     Call(IncomingCall),
+    /// The agent is stopping, so the client should give back the calls that it hasn't started.
+    Finishing,
+    /// The agent is exiting, and the requests that it hasn't answered have had no effect.
+    Goodbye,
     /// The number of node and service events that a slow reader missed.
     Missed {
         count: u64,
@@ -274,6 +278,8 @@ impl EventLine {
         match self {
             EventLine::Started(_) => "started",
             EventLine::Call(_) => "call",
+            EventLine::Finishing => "finishing",
+            EventLine::Goodbye => "goodbye",
             EventLine::Node(event) => event.kind().as_str(),
             EventLine::Service(ServiceEvent::Offered(_)) => offered,
             EventLine::Service(ServiceEvent::Changed(_)) => changed,

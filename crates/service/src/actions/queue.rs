@@ -26,7 +26,8 @@ pub(crate) type Answer = Result<Box<RawValue>, Failure>;
 /// A call received from an [`Inbox`](crate::Inbox).
 ///
 /// It serializes to the fields `call` (the ID), `pattern`, `message`, `timeout_ms`, `deadline_ms`
-/// (Unix time on this host's clock), `transaction` and, unless it is empty, `custom`.
+/// (Unix time on this host's clock), `transaction` and, unless it is empty, `custom`. A call that
+/// can't fail over during a stop also has `must_run`.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct IncomingCall {
@@ -48,6 +49,8 @@ impl Serialize for IncomingCall {
             transaction: &'a str,
             #[serde(skip_serializing_if = "Message::is_empty")]
             custom: Message,
+            #[serde(skip_serializing_if = "std::ops::Not::not")]
+            must_run: bool,
         }
         let IncomingCall { message, context } = self;
         // Read the wall clock first, so that a pause in between can't extend the deadline.
@@ -61,6 +64,7 @@ impl Serialize for IncomingCall {
             deadline_ms: now_ms + timeout_ms,
             transaction: context.transaction(),
             custom: context.custom(),
+            must_run: context.must_run(),
         };
         form.serialize(serializer)
     }
@@ -95,6 +99,7 @@ struct Calls {
     /// The number of threads in `wait_until_answered`.
     draining: usize,
     is_closed: bool,
+    has_failed_over: bool,
     /// Whether all patterns have been withdrawn. Calls that were already on their way are then
     /// refused, unless they come from the inbox's own worker.
     is_withdrawn: bool,
@@ -264,6 +269,14 @@ impl Queue {
         }
     }
 
+    pub(crate) fn wait_unless_finishing(&self) -> bool {
+        let mut calls = self.calls.lock();
+        while calls.unread.is_empty() && !calls.is_closed && !calls.has_failed_over {
+            calls = self.changed.wait_for(calls, Duration::MAX).guard;
+        }
+        !calls.has_failed_over
+    }
+
     pub(crate) fn context(&self, id: u64) -> Option<Context> {
         self.calls.lock().waiting.get(&id).map(|call| call.context.clone())
     }
@@ -280,6 +293,8 @@ impl Queue {
     /// Gives back the unread calls that [can run elsewhere](Context::should_fail_over).
     pub(crate) fn fail_over(&self) {
         let mut calls = self.calls.lock();
+        calls.has_failed_over = true;
+        self.changed.notify_all();
         for call in std::mem::take(&mut calls.unread) {
             if !call.context.should_fail_over() {
                 calls.unread.push_back(call);

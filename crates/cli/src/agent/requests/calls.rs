@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use grapevine::{Error, Health};
 use grapevine_service::{self as service, ActError, CallMessage, CallOptions, Context};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -104,7 +105,7 @@ impl Act {
         }
         // The service can look up calls that clients answer, but not calls that commands answer.
         let Some(command) = self.options.for_call.and_then(|id| agent.commands.running(id)) else {
-            return self.send_when_ready(agent, None);
+            return self.send_when_ready(agent, None).map_err(|error| for_next_agent(agent, error));
         };
         self.options.for_call = None;
         command.job.pause(|| self.send_when_ready(agent, Some(&command.context)))
@@ -176,4 +177,13 @@ impl Act {
         let in_message = self.message.timeout();
         self.options.timeout.into_iter().chain(in_message).min().unwrap_or(agent.call_timeout)
     }
+}
+
+/// Reports a call that was given back during a leave as `stopped`, so that its client retries it.
+fn for_next_agent(agent: &Agent, error: ReplyError) -> ReplyError {
+    let is_given_back = error.code == "withdrawn" && error.not_run;
+    if is_given_back && matches!(agent.node.health(), Health::Leaving | Health::Stopped) {
+        return Error::Stopped.into();
+    }
+    error
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use grapevine::Value;
+use grapevine::{RecvTimeoutError, Value};
 use grapevine_embed::whole_milliseconds;
 use grapevine_service::{Failure, Inbox, InboxError, Pattern};
 use serde::Deserialize;
@@ -210,9 +210,22 @@ impl Drop for Offers {
 }
 
 fn write_calls(inbox: &Inbox, writer: &Writer) {
-    while let Ok(call) = inbox.recv_timeout(Duration::MAX) {
-        if writer.write(&line(&EventLine::Call(call))).is_err() {
+    let write = |event| {
+        if writer.write(&line(&event)).is_err() {
             inbox.close();
         }
+    };
+    while inbox.wait_unless_finishing() {
+        match inbox.recv_timeout(Duration::ZERO) {
+            Ok(call) => write(EventLine::Call(call)),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+    }
+    if inbox.waiting() > 0 {
+        write(EventLine::Finishing);
+    }
+    while let Ok(call) = inbox.recv_timeout(Duration::MAX) {
+        write(EventLine::Call(call));
     }
 }

@@ -75,7 +75,14 @@ pub enum Request {
     KeyringRemove(WhenJoined<Change>),
     KeyringEncryption(WhenJoined<Change>),
     KeyringOff(WhenJoined<Change>),
+    Drain(Drain),
     Leave,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Drain {
+    pub timeout_ms: u64,
 }
 
 /// A request, or as much as is known about one that can't be read.
@@ -147,6 +154,7 @@ impl Request {
                 Request::KeyringEncryption(change(fields, Change::encryption)?)
             }
             Kind::KeyringOff => Request::KeyringOff(change(fields, Change::off)?),
+            Kind::Drain => Request::Drain(fields_of(name, fields)?),
             Kind::Leave => fields_of(name, fields).map(|NoFields {}| Request::Leave)?,
         })
     }

@@ -7,3 +7,4 @@ pub mod own_keys;
 pub mod resume;
 pub mod key_file;
 pub mod write_log;
+pub mod writing;

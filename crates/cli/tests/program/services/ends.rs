@@ -235,3 +235,24 @@ fn second_signal_kills_all_commands() {
     assert_eq!(ended.status, Some(128 + Signal::INT.as_raw()), "{ended:?}");
     until("all have ended", || !running().iter().any(|id| is_running(id)));
 }
+
+#[test]
+fn stopping_agent_tells_its_clients_what_to_give_back_and_to_repeat() {
+    let agent = Agent::start(&[]);
+    let mut worker = agent.connect();
+    let mut caller = agent.connect();
+    let mut operator = agent.connect();
+    serve(&mut worker, "a:1");
+    caller.done(json!({"do": "resume", "first": true}));
+    send(&mut caller, 1, act("a:1"));
+    let (number, _) = next_call(&mut worker);
+    send(&mut operator, 1, json!({"do": "drain", "timeout_ms": 60_000}));
+    worker.event(json!({"event": "finishing"}));
+    let error = json!({"code": "withdrawn", "message": "not started", "not_run": true});
+    worker.done(json!({"do": "reply", "call": number, "error": error}));
+    refusal("stopped", &caller.reply());
+    assert_eq!(operator.reply()["ok"], true);
+    assert_eq!(operator.done(json!({"do": "health"}))["health"], "leaving");
+    operator.done(json!({"do": "leave"}));
+    assert_eq!(caller.rest(), [json!({"event": "goodbye"})]);
+}
