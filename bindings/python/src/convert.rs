@@ -64,6 +64,10 @@ impl Problem {
         }
     }
 
+    pub(crate) fn not_run(self) -> Problem {
+        Problem { not_run: true, ..self }
+    }
+
     /// Does what `reported` does in `_types.py`.
     fn into_error(self, py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
         let Problem { code, text, details, not_run } = self;
@@ -82,7 +86,8 @@ impl Problem {
 impl From<grapevine::Error> for Problem {
     fn from(error: grapevine::Error) -> Problem {
         let advice = if let grapevine::Error::Forked = error { ", or use `attach`" } else { "" };
-        Problem::new(error.code(), format!("{error}{advice}"))
+        let problem = Problem::new(error.code(), format!("{error}{advice}"));
+        if let grapevine::Error::Stopped = error { problem.not_run() } else { problem }
     }
 }
 
@@ -107,7 +112,7 @@ impl From<serde_json::Error> for Problem {
 impl From<std::io::Error> for Problem {
     fn from(error: std::io::Error) -> Problem {
         let text = format!("cannot create a descriptor or a thread: {error}");
-        Problem { not_run: true, ..Problem::new("resources", text) }
+        Problem::new("resources", text).not_run()
     }
 }
 

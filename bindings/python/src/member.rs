@@ -24,7 +24,7 @@ pub(crate) struct Member(Owned<Service>);
 
 impl Member {
     fn with<R>(&self, work: impl FnOnce(&Service) -> R) -> Result<R> {
-        Ok(work(&*self.0.get()?))
+        Ok(work(&*self.0.get().map_err(Problem::not_run)?))
     }
 
     /// Fails with `not_joined` if the read has to wait for the join. Python does that waiting.
@@ -306,6 +306,7 @@ impl Member {
 
     fn leave(&self, timeout: u64, is_default: bool) -> Result<Task> {
         let service = self.with(Service::clone)?;
+        service.node().begin_leaving();
         let leaving = host::Task::start_leave(move || {
             let leave =
                 if is_default { grapevine::Node::leave_patiently } else { grapevine::Node::leave };

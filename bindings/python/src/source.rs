@@ -98,6 +98,12 @@ impl Source {
         self.with_inbox(|inbox| inbox.withdraw(None, Duration::ZERO))
     }
 
+    /// Whether to give this call back, if its handler hasn't started.
+    fn should_fail_over(&self, call: u64) -> bool {
+        let context = self.with_inbox(|inbox| inbox.context(call)).ok().flatten();
+        context.is_some_and(|context| context.should_fail_over())
+    }
+
     /// The number of calls that wait for an answer, read or not.
     fn waiting(&self) -> Result<usize> {
         self.with_inbox(Inbox::waiting)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import enum
 import itertools
 import json
 import math
@@ -36,6 +37,8 @@ WAITING_BYTES = 8 << 20
 WAITING_CALL_BYTES = 256 << 20
 # How long a pattern stays offered after its last worker exits, so a replacement can take over.
 LINGER_MS = 5000
+# How long a leave waits for queued calls to start, and for a request to reach an agent.
+STARTING_TIME = 1.0
 # How long to let the agent report a timeout itself, since it knows more about the cause.
 REPLY_TIME = 0.5
 # The longest timeout of a call, in seconds.
@@ -50,6 +53,17 @@ OUTAGE = ("no_agent", "not_joined")
 NO_ANSWER = (*OUTAGE, "stopped", "too_many_connections")
 
 
+class Phase(enum.IntEnum):
+    """How far this process has come in leaving. The agent stays, so its own phase doesn't tell."""
+
+    RUNNING = enum.auto()
+    # Only handlers may make calls.
+    DRAINING = enum.auto()
+    # Writes and messages are refused too.
+    HANDING_OVER = enum.auto()
+    CLOSED = enum.auto()
+
+
 class Ticket(NamedTuple):
     """Names an incoming call. The next agent uses the same numbers for other calls."""
 
@@ -57,6 +71,10 @@ class Ticket(NamedTuple):
     number: int
     # In seconds since 1970.
     deadline: float
+    # Whether it can't fail over.
+    must_run: bool
+    # Whether the agent accepted it before the offer was withdrawn.
+    is_early: bool
 
 
 class OwnKey(NamedTuple):
@@ -69,6 +87,8 @@ class OwnKey(NamedTuple):
 
 class CallRequest(Request):
     """A call. However often it is sent, it keeps its first deadline."""
+
+    is_work = True
 
     def __init__(self, text: str, timeout: float, idempotent: bool, parent: Ticket | None) -> None:
         super().__init__(text, timeout + REPLY_TIME)
@@ -99,6 +119,7 @@ class CallRequest(Request):
 class WriteRequest(Request):
     """A shared write or a message. Sent twice, it could undo a later write, or arrive twice."""
 
+    is_work = True
     is_repeatable = False
     if_lost = "the request may have taken effect"
 
@@ -353,9 +374,11 @@ class ChangeFeed(Feed):
 
 class CallFeed(Feed):
     def __init__(self, agent: Agent, request: str, is_deferred: bool) -> None:
-        self._is_withdrawn = False
+        self.is_withdrawn = False
+        self._is_withdrawal_confirmed = False
         # The calls that have no answer yet, read or not.
         self._unanswered: set[Ticket] = set()
+        self._failing_over: set[Ticket] = set()
         super().__init__(agent, request, is_deferred)
 
     def answer(self, call: Ticket, result: str) -> None:
@@ -367,12 +390,12 @@ class CallFeed(Feed):
 
     def withdraw(self, timeout: int) -> Reply | None:
         """Stops accepting calls. The agent replies once every call has been answered."""
-        self._is_withdrawn = True
+        self.is_withdrawn = True
         self._check()
         if not self._link.connection or self._agent.is_down():
             return None
         text = fields("withdraw", linger_ms=LINGER_MS, timeout_ms=timeout)
-        request = Request(text, timeout / 1000 + REPLY_TIME)
+        request = Request(text, timeout / 1000 + REPLY_TIME, self._confirm_withdrawal)
         request.is_repeatable = False
         # A shutdown begins with such a request, so it notices a frozen agent.
         request.is_prompt = timeout == 0
@@ -381,21 +404,39 @@ class CallFeed(Feed):
     def waiting(self) -> int:
         """Also counts calls from an agent that has gone, because accepted messages must run."""
         self._check()
+        return len(self.unanswered())
+
+    def unanswered(self) -> list[Ticket]:
         now = time.time()
-        return len([call for call in self._unanswered.copy() if call.deadline > now])
+        return [call for call in self._unanswered.copy() if call.deadline > now and not self._ended]
+
+    def fail_over(self) -> None:
+        """Gives back the unread calls that can run elsewhere."""
+        with self._changed:
+            self._failing_over = {call for call in self.unanswered() if not call.must_run}
+            self._give_back(self._take_unread(self.should_fail_over))
+
+    def should_fail_over(self, call: Ticket) -> bool:
+        return call in self._failing_over
 
     def close(self) -> None:
         notice_fork()
         with self._changed:
-            unread = () if self._ended else self._items.copy()
-            for call in unread:
-                text = "the application has withdrawn this pattern; the action was not run"
-                self.refuse(call["ticket"], "withdrawn", text, "null", True)
+            self._give_back(self._take_unread(lambda _: True))
             super().close()
         self._link.join()
+        self._agent.offers.pop(id(self), None)
+
+    def _confirm_withdrawal(self, _reply: Any) -> None:
+        self._is_withdrawal_confirmed = True
+
+    def _give_back(self, calls: Iterable[Ticket]) -> None:
+        text = "the application has withdrawn this pattern; the action was not run"
+        for call in calls:
+            self.refuse(call, "withdrawn", text, "null", True)
 
     def _resume(self) -> Iterable[str]:
-        return () if self._is_withdrawn else [self._request]
+        return () if self.is_withdrawn else [self._request]
 
     def _refused(self, error: Error) -> None:
         """An offer goes on, because the agent may only have refused one answer."""
@@ -404,9 +445,13 @@ class CallFeed(Feed):
         return len(self._items) < WAITING and self._bytes < WAITING_CALL_BYTES
 
     def _receive(self, event: Any, connection: Connection) -> None:
+        if event["event"] == "finishing":
+            self.fail_over()
         if event["event"] != "call":
             return
-        ticket = Ticket(connection, event["call"], event["deadline_ms"] / 1000)
+        deadline = event["deadline_ms"] / 1000
+        is_early = not self._is_withdrawal_confirmed
+        ticket = Ticket(connection, event["call"], deadline, "must_run" in event, is_early)
         event["ticket"] = ticket
         if len(self._unanswered) >= WAITING or not self._has_room():
             self._forget_expired()
@@ -422,11 +467,17 @@ class CallFeed(Feed):
     def _forget_expired(self) -> None:
         now = time.time()
         self._unanswered -= {call for call in self._unanswered.copy() if call.deadline <= now}
+        self._take_unread(lambda call: call.deadline <= now)
+
+    def _take_unread(self, is_taken: Callable[[Ticket], bool]) -> list[Ticket]:
         with self._changed:
-            self._items = collections.deque(it for it in self._items if it["ticket"].deadline > now)
+            if self._ended:
+                return []
+            taken = [it["ticket"] for it in self._items if is_taken(it["ticket"])]
+            self._items = collections.deque(it for it in self._items if not is_taken(it["ticket"]))
             self._bytes = sum(it[LINE_BYTES] for it in self._items)
-            if not self._ended:
-                self._update_descriptor()
+            self._update_descriptor()
+            return taken
 
     def _reply(self, call: Ticket, text: str) -> None:
         def send() -> None:
@@ -450,7 +501,7 @@ class Agent:
         self.is_required = is_required
         self.reply_time = max(timeout, 1)
         self._call_timeout: float | None = None
-        self._is_closed = False
+        self._phase = Phase.RUNNING
         self._copy = Copy()
         self._copied_at = time.monotonic()
         self._links: list[MainLink] = []
@@ -481,6 +532,7 @@ class Agent:
         self._worker = int.from_bytes(os.urandom(6), "big")
         self._subscriptions: weakref.WeakValueDictionary[int, MessageFeed]
         self._subscriptions = weakref.WeakValueDictionary()
+        self.offers: weakref.WeakValueDictionary[int, CallFeed] = weakref.WeakValueDictionary()
         # The announcements that were made during an outage.
         self._deferred: dict[str, str] = {}
         # Only the link's thread uses these.
@@ -575,6 +627,8 @@ class Agent:
         return self._ask(fields("stats"))["stats"]
 
     def health(self) -> tuple[str, bool]:
+        if Phase.RUNNING < self._phase < Phase.CLOSED:
+            return "leaving", False
         reply = self._ask(fields("health"))
         return reply["health"], reply["ready"]
 
@@ -611,7 +665,7 @@ class Agent:
 
     def publish(self, topic: str, value: str, timeout: int) -> Reply:
         text = fields("publish", {"value": value}, topic=topic)
-        return self._link().submit(MessageRequest(text, timeout, self.reply_time))
+        return self._submit_work(MessageRequest(text, timeout, self.reply_time))
 
     def subscribe_topic(self, topic: str) -> Feed:
         feed = self._follow(MessageFeed, fields("subscribe", topic=topic))
@@ -620,11 +674,15 @@ class Agent:
 
     def offer(self, pattern: str) -> Feed:
         notice_fork()
-        return self._follow(CallFeed, fields("serve", pattern=pattern, worker=self._worker))
+        self._refuse_from(Phase.DRAINING)
+        feed = self._follow(CallFeed, fields("serve", pattern=pattern, worker=self._worker))
+        self.offers[id(feed)] = feed
+        return feed
 
     def call(
         self, kind: str, pattern: str, data: str | None, options: str, parent: Ticket | None
     ) -> Reply:
+        notice_fork()
         chosen = json.loads(options)
         own_timeout, is_idempotent = _native.directives(pattern)
         limits = chosen.pop("timeout_ms", None), own_timeout
@@ -633,15 +691,31 @@ class Agent:
         if parent and not chosen.get("detached"):
             timeout = min(timeout, parent.deadline - time.time())
         idempotent = chosen.get("idempotent") or is_idempotent
-        if parent:
+        if self._phase == Phase.DRAINING and not self._may_be_awaited(parent, chosen):
+            self._refuse_from(Phase.DRAINING)
+        # A stopping agent needs this to recognize a handler that hasn't passed on its context. But
+        # it also leads calls to withdrawn offers, which would then never run dry.
+        has_withdrawn = any(feed.is_withdrawn for feed in self._offers())
+        if parent or self._phase == Phase.DRAINING or not has_withdrawn:
             chosen["worker"] = self._worker
         text = fields(kind, {"data": data}, message=pattern, **chosen)
-        return self._link().submit(CallRequest(text, timeout, idempotent, parent))
+        return self._submit_work(CallRequest(text, timeout, idempotent, parent))
 
     def calls_under_way(self) -> list[CallRequest]:
+        return [request for request in self._requests() if isinstance(request, CallRequest)]
+
+    def enter(self, phase: Phase) -> None:
         notice_fork()
-        requests = self._links[0].requests() if self._links else []
-        return [request for request in requests if isinstance(request, CallRequest)]
+        with self._starting:
+            self._phase = max(self._phase, phase)
+        if phase == Phase.HANDING_OVER and self._links:
+            self._links[0].publishes_until = time.monotonic() + STARTING_TIME
+
+    def is_busy(self) -> bool:
+        """Whether the agent has, or is about to get, work that a leave waits for in this phase."""
+        requests = self.calls_under_way() if self._phase == Phase.DRAINING else self._requests()
+        recently = time.monotonic() - STARTING_TIME
+        return any(it.is_work and (it.is_sent or it.sent_at > recently) for it in requests)
 
     def after_calls_for(self, parent: Ticket, answer: Callable[[], None]) -> None:
         """Holds an answer back until the agent has seen the calls that its handler has started.
@@ -667,9 +741,7 @@ class Agent:
         return self._soon(fields("ping", peer=member, timeout_ms=timeout), 2 * timeout)
 
     def close(self) -> None:
-        notice_fork()
-        with self._starting:
-            self._is_closed = True
+        self.enter(Phase.CLOSED)
         for link in self._links:
             link.close()
             link.join()
@@ -678,19 +750,44 @@ class Agent:
         """Starts the link when it is first used, so that a forked child gets its own."""
         notice_fork()
         with self._starting:
-            if not self._links and not self._is_closed:
+            if not self._links and self._phase != Phase.CLOSED:
                 if time.monotonic() - self._copied_at > MAX_INHERITED_AGE:
                     self._copy = Copy()
                 self._links.append(MainLink(self))
-        if self._is_closed:
-            raise reported("closed", "the node was closed and can no longer be used", not_run=True)
+        self._refuse_from(Phase.CLOSED)
         return self._links[0]
+
+    def _refuse_from(self, phase: Phase) -> None:
+        if self._phase == Phase.CLOSED:
+            raise reported("closed", "the node was closed and can no longer be used", not_run=True)
+        if self._phase >= phase:
+            raise reported("stopped", "the node is leaving and accepts no new work", not_run=True)
+
+    def _submit_work(self, request: Request) -> Request:
+        """The lock makes sure that a leave either refuses the request or waits for it."""
+        link = self._link()
+        with self._starting:
+            self._refuse_from(Phase.HANDING_OVER)
+            return link.submit(request)
+
+    def _may_be_awaited(self, parent: Ticket | None, options: dict[str, Any]) -> bool:
+        """Whether a handler may depend on a call, even if it hasn't passed on its context."""
+        if parent and not options.get("detached"):
+            return True
+        return any(call.is_early for feed in self._offers() for call in feed.unanswered())
+
+    def _offers(self) -> list[CallFeed]:
+        return [feed for reference in self.offers.valuerefs() if (feed := reference())]
+
+    def _requests(self) -> list[Request]:
+        notice_fork()
+        return self._links[0].requests() if self._links else []
 
     def _follow(self, kind: type[AnyFeed], request: str) -> AnyFeed:
         check_thread_is_safe()
         with self._unless_optional():
             # Only the main link knows for how long an outage has lasted.
-            if not self._ask(fields("health"))["ready"] and kind is MessageFeed:
+            if self._ask(fields("health"))["health"] == "joining" and kind is MessageFeed:
                 # The agent confirms only once it has joined, which would look like silence.
                 self._query("services")
             return kind(self, request, is_deferred=False)
@@ -729,7 +826,7 @@ class Agent:
         return self._link().submit(Request(text, wait_ms / 1000 + self.reply_time))
 
     def _once(self, text: str, timeout_ms: int) -> Reply:
-        return self._link().submit(WriteRequest(text, timeout_ms, self.reply_time))
+        return self._submit_work(WriteRequest(text, timeout_ms, self.reply_time))
 
     def _ask(self, text: str) -> Any:
         return take(self._soon(text, 0))
@@ -747,10 +844,10 @@ class Agent:
         is_announced: bool = False,
     ) -> None:
         check_thread_is_safe()
-        link = self._link()
+        notice_fork()
         for key, _ in changes:
             self._deferred.pop(key, None)
-        take(link.submit(self._write_request(text, changes, ttl, is_announced)))
+        take(self._submit_work(self._write_request(text, changes, ttl, is_announced)))
 
     def _announce_now(self, key: str, value: str) -> None:
         """Sends a deferred announcement. Nobody is waiting for it, so it logs its error."""
@@ -787,6 +884,7 @@ class Agent:
             self._forget_expired()
 
         request = Request(text, self.reply_time, remember)
+        request.is_work = True
         return request
 
     def _forget_expired(self) -> None:

@@ -68,6 +68,8 @@ class Request(Reply):
     # What it means if the agent goes away with a request that is not repeatable.
     if_lost = "the action may have run"
     is_message = False
+    # Whether it is a call, a write or a message, which a leave has to wait for.
+    is_work = False
     # Whether a healthy agent replies right away, so that silence means trouble.
     is_prompt = False
     # For how many seconds of that silence it waits, instead of the link's patience.
@@ -110,6 +112,8 @@ class Connection:
     def __init__(self, path: str) -> None:
         check_control(path)
         self.is_open = True
+        # Whether the agent has promised that its unanswered requests have had no effect.
+        self.has_goodbye = False
         self.input = bytearray()
         self.output = memoryview(b"")
         # Lines whose replies nobody waits for. They mean nothing to another agent.
@@ -146,6 +150,8 @@ class Link:
         on_refusal: Callable[[Error], None] = lambda _: None,
     ) -> None:
         self.connection: Connection | None = None
+        # When to stop sending the messages that are waiting here.
+        self.publishes_until = math.inf
         self._locate = locate
         self._patience = patience
         self._greet = greet
@@ -291,6 +297,8 @@ class Link:
         self._release_messages()
 
     def _release_messages(self) -> None:
+        if time.monotonic() >= self.publishes_until:
+            return
         while self._held_messages and len(self._publishing) < MAX_PUBLISHING:
             self._publishing.add(self._held_messages[0])
             self._unsent.append(self._held_messages.popleft())
@@ -321,7 +329,7 @@ class Link:
 
     def _write(self, connection: Connection) -> None:
         # If the agent has gone, the replies that it sent before are still there to be read.
-        with contextlib.suppress(BlockingIOError, BrokenPipeError):
+        with contextlib.suppress(BlockingIOError, BrokenPipeError, ConnectionResetError):
             while True:
                 if connection.output:
                     sent = connection.socket.send(connection.output)
@@ -369,7 +377,9 @@ class Link:
             self._reject(line, connection, f"Python cannot read this JSON: {error}")
             return
         problem = form.get("error")
-        if "event" in form:
+        if form.get("event") == "goodbye":
+            connection.has_goodbye = True
+        elif "event" in form:
             form[LINE_BYTES] = len(line)
             self._on_event(form, connection)
         elif form.get("id") in self._requests:
@@ -423,6 +433,9 @@ class Link:
     def _disconnect(self, error: OSError) -> None:
         if self.connection:
             self.connection.close()
+            if self.connection.has_goodbye:
+                for request in self._requests.values():
+                    request.is_sent = False
         self.connection = None
         self._problem = error.strerror or str(error)
         for number, request in list(self._requests.items()):

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Callable, NoReturn, TypeVar, Union
 from . import _agent, _forks, _native
 from ._options import CallOptions, SendOptions, Settings
 from ._order import Order
-from ._serving import DRAIN_STEP, Call, Calls, current_call, drain, warn_if_blocking
+from ._serving import DRAIN_STEP, Call, Calls, current_call, drain, warn_if_blocking, warn_if_cut_off
 from ._sharing import SharedKeys, Topic
 from ._streams import Events, Pending, Waitable, Watch
 from ._types import Answer, Entry, Error, Member, Service
@@ -491,6 +491,9 @@ class Node:
     def leave(self, timeout: float | None = None) -> None:
         """Finishes the calls in progress and leaves the cluster, so peers don't report a failure.
 
+        The node stops being ready at once, and new calls fail with "stopped" unless a handler may
+        depend on them. Calls that haven't started within a second fail over.
+
         Without a `timeout`, it waits for up to 5 seconds, and beyond that for as long as other
         members are still fetching this node's data.
 
@@ -517,9 +520,16 @@ class Node:
             return
         end = time.monotonic() + timeout
         try:
-            yield from drain(self._offers(), timeout)
-            while self._member.calls_under_way() and time.monotonic() < end:
-                yield DRAIN_STEP
+            self._member.enter(_agent.Phase.DRAINING)
+            offers = self._offers()
+            if (yield from drain(offers, min(_agent.STARTING_TIME, timeout / 4))):
+                for calls in offers:
+                    calls._source.fail_over()
+                warn_if_cut_off((yield from drain(offers, end - time.monotonic())), timeout)
+            for phase in _agent.Phase.DRAINING, _agent.Phase.HANDING_OVER:
+                self._member.enter(phase)
+                while self._member.is_busy() and time.monotonic() < end:
+                    yield DRAIN_STEP
         finally:
             self.stop()
 

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 # How often to check whether all calls have been answered.
 DRAIN_STEP = 0.01
+# How often a call that waits for a task checks whether the node is stopping.
+QUEUE_STEP = 0.1
 # An exception's message is truncated to this many characters for the caller.
 MAX_TEXT = 4096
 
@@ -164,7 +166,7 @@ class Calls(Stream[Call]):
     def _close(self, timeout: float) -> Steps[None]:
         try:
             if timeout > 0:
-                yield from drain([self], timeout)
+                warn_if_cut_off((yield from drain([self], timeout)), timeout)
         finally:
             self._close_now()
 
@@ -218,8 +220,9 @@ class Tasks:
 
     def start(self, call: Call, awaitable: Awaitable[Any]) -> None:
         """Waits until fewer tasks than the limit are running, and then starts one."""
-        while not self._slots.acquire(timeout=STEP):
-            if self._is_closed:
+        while not self._slots.acquire(timeout=QUEUE_STEP):
+            should_fail_over = self._is_async and self._calls._source.should_fail_over(call._ticket)
+            if self._is_closed or should_fail_over:
                 return self._drop(call, awaitable)
         try:
             self._get_loop().call_soon_threadsafe(self._begin, call, awaitable)
@@ -300,8 +303,8 @@ class Tasks:
         task.add_done_callback(finish)
 
 
-def drain(offers: Sequence[Calls], timeout: float) -> Steps[None]:
-    """Withdraws offers, and waits until the calls that they have accepted are answered.
+def drain(offers: Sequence[Calls], timeout: float) -> Steps[int]:
+    """Withdraws offers, waits for the calls that they have accepted, and returns how many are left.
 
     Until the offers are closed, the agent still sends them the calls that this node's handlers
     make. Whoever makes such a call waits for it, so one pass over the offers is enough.
@@ -318,6 +321,10 @@ def drain(offers: Sequence[Calls], timeout: float) -> Steps[None]:
         while calls._waiting() > own and time.monotonic() < end:
             yield DRAIN_STEP
         left += max(calls._waiting() - own, 0)
+    return left
+
+
+def warn_if_cut_off(left: int, timeout: float) -> None:
     if left:
         log.warning("%d calls unanswered after %g s; allow more time to leave", left, timeout)
 
