@@ -35,6 +35,8 @@ const LEAVE_CHECK_MS = 5000
 const LEAVE_ID = 'leave'
 // These spawn errors are temporary, so a retry may succeed.
 const SHORTAGES = new Set(['EAGAIN', 'EMFILE', 'ENFILE', 'ENOMEM'])
+// The errors of a write to an agent that has exited.
+const GONE = new Set(['EPIPE', 'ECONNRESET'])
 // How long to wait for pending replies when a connection to a control socket is closed.
 const DETACH_MS = 1000
 // How often to check the address of an agent that is still joining.
@@ -64,6 +66,8 @@ class Agent {
   #hasServed = false
   /** The error that a spawned agent returned for the leave request, if any. */
   leaveProblem
+  /** Whether the agent has exited gracefully, so that its unanswered requests had no effect. */
+  hasSaidGoodbye = false
 
   /**
    * `transport` is the result of `spawnAgent` or `connectAgent`. `onEvent` receives each event and
@@ -86,7 +90,7 @@ class Agent {
     this.ended = transport.ended.then((reason) => {
       const problem = this.#refusal ?? reason
       this.#problem = problem
-      for (const id of this.#pending.keys()) this.#remove(id).reject(problem)
+      for (const id of this.#pending.keys()) this.#remove(id).reject(this.#unanswered())
       return problem
     })
   }
@@ -184,6 +188,11 @@ class Agent {
     })
   }
 
+  /** Makes the agent begin its leave, and waits for its calls. Never rejects. */
+  async drain(deadline) {
+    await this.request('drain', { timeout_ms: deadline.left }, deadline).catch(() => {})
+  }
+
   /** Fails the requests that have a deadline, because the agent has stopped answering. */
   giveUp({ code, message }) {
     for (const [id, { deadline, reject, hasEffect }] of this.#pending) {
@@ -224,7 +233,7 @@ class Agent {
   #send(id, name, line, deadline, onEffect) {
     return new Promise((resolve, reject) => {
       deadline?.throwIfAborted()
-      if (this.#problem) throw this.#problem
+      if (this.#problem) throw this.#unanswered()
       if (line.length > MAX_LINE_BYTES) {
         throw refused('message_too_large', `it is over ${MAX_LINE_BYTES} bytes long as JSON`)
       }
@@ -249,6 +258,11 @@ class Agent {
       this.#unsent.set(id, line + '\n')
       this.#flush()
     })
+  }
+
+  /** The error for a request whose connection has ended. */
+  #unanswered() {
+    return this.hasSaidGoodbye ? refused('stopped', this.#problem.message) : this.#problem
   }
 
   #flush() {
@@ -298,6 +312,7 @@ class Agent {
 
   #take(line, onEvent) {
     const message = attempt(() => this.#parse(line))
+    if (message?.event === 'goodbye') this.hasSaidGoodbye = true
     if (typeof message?.event === 'string') return onEvent(message, line)
     if (message?.id === LEAVE_ID && message.error) this.leaveProblem = errorOf(message.error)
     if (message?.id === null && message.error?.code === 'too_many_connections') {
@@ -381,11 +396,11 @@ function spawnOrFail(...args) {
  */
 class ControlSocket extends Socket {
   _write(chunk, encoding, done) {
-    super._write(chunk, encoding, (error) => done(error?.code === 'EPIPE' ? null : error))
+    super._write(chunk, encoding, (error) => done(GONE.has(error?.code) ? null : error))
   }
 
   _writev(chunks, done) {
-    super._writev(chunks, (error) => done(error?.code === 'EPIPE' ? null : error))
+    super._writev(chunks, (error) => done(GONE.has(error?.code) ? null : error))
   }
 }
 

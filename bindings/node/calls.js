@@ -2,8 +2,16 @@
 // The incoming and outgoing calls of a node or of a Seneca instance.
 
 const { inspect } = require('node:util')
-const { declaresNotRun, refused } = require('./errors')
-const { Deadline, Slots, Tasks, notSent, repeatIfOverloaded, startTimer } = require('./waiting')
+const { declaresNotRun } = require('./errors')
+const {
+  Deadline,
+  Slots,
+  Tasks,
+  notSent,
+  refuseAsStopped,
+  repeatIfOverloaded,
+  startTimer,
+} = require('./waiting')
 
 // The agent's limit on the simultaneous calls of a connection, not counting nested calls.
 const CALLS = 1024
@@ -13,6 +21,8 @@ const CALLS_OF_HANDLER = 256
 const CALL_MS = 22_222
 // By default, a shutdown waits this long for the calls in progress.
 const DRAIN_MS = 30_000
+// How long a shutdown waits for an agent that is away, once the handlers have finished.
+const ABSENT_AGENT_MS = 1000
 // After the last process has withdrawn a pattern, calls wait this long for the next process.
 const LINGER_MS = 5000
 // An error is shortened to these lengths, so that it always reaches the caller.
@@ -25,23 +35,30 @@ const TOO_LATE = {
 
 class Calls {
   #slots = new Slots(CALLS)
-  #incoming = new Tasks()
+  // The handlers from before the drain, and those that have started since.
+  #early = new Tasks()
+  #late = new Tasks()
   #outgoing = new Tasks()
-  #isClosed = false
+  #isDraining = false
+
+  get isDraining() {
+    return this.#isDraining
+  }
 
   /** Accepts a `call` event. Returns undefined if it is too late to start the handler. */
   receive(event, agent) {
     const ms = event.deadline_ms - Date.now()
-    if (ms > 0) return new IncomingCall(agent, event.call, ms, this.#incoming)
+    const tasks = this.#isDraining ? this.#late : this.#early
+    if (ms > 0) return new IncomingCall(agent, event.call, ms, tasks)
     agent.answer(event.call, TOO_LATE)
     return undefined
   }
 
   /** Calls `send` for an `OutgoingCall` once the agent has room for it. */
   async send(call, send) {
-    // A shutdown may be waiting for a call to this process, whose handler makes further calls.
-    const isNested = call.parent?.isAnswered === false
-    if (this.#isClosed && !isNested) throw refused('stopped', 'the node was closed')
+    // A handler can lose its context, so any call may be its own.
+    const mayBeNested = call.parent?.isAnswered === false || !this.#early.isIdle
+    if (this.#isDraining && !mayBeNested) return refuseAsStopped()
     // Handlers have their own slots. Otherwise, services that call each other could deadlock.
     const slots = call.parent?.slots ?? this.#slots
     this.#outgoing.begin()
@@ -59,24 +76,30 @@ class Calls {
 
   /** Makes `drain` wait for other work, until the returned function is called. */
   hold() {
-    this.#incoming.begin()
-    return () => this.#incoming.end()
+    this.#early.begin()
+    return () => this.#early.end()
   }
 
   /**
-   * Withdraws all patterns, and waits for the running handlers and then for the outgoing calls.
-   * `isShared` means that the agent stays, so that another process may take over. Never rejects.
+   * Refuses new calls, and waits for the running handlers and the outgoing calls. Never rejects.
+   *
+   * `isShared` means that the agent stays, so that another process may take over. `hasHeldWork`
+   * means that there is work which the agent doesn't know of, and whose calls it would refuse.
    */
-  async drain(agent, { isShared, deadline = new Deadline(DRAIN_MS) }) {
+  async drain(agent, link, { isShared, hasHeldWork, deadline = new Deadline(DRAIN_MS) }) {
+    this.#isDraining = true
+    if (!isShared) link?.stopWaiting()
     try {
-      await agent?.withdraw({ linger: isShared ? LINGER_MS : 0, deadline })
-      await this.#incoming.finished(deadline)
-      this.#isClosed = true
+      if (isShared) await agent?.withdraw({ linger: LINGER_MS, deadline })
+      else if (hasHeldWork) await agent?.withdraw({ deadline })
+      else await agent?.drain(deadline)
+      await this.#early.finished(deadline)
+      await this.#late.finished(deadline)
+      startTimer(ABSENT_AGENT_MS, () => link?.stopWaiting()).unref()
       await this.#outgoing.finished(deadline)
     } catch {
       // The signal was aborted.
     }
-    this.#isClosed = true
   }
 }
 

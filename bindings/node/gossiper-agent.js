@@ -81,6 +81,8 @@ class GossiperAgent {
     const { port } = this.#gossiper
     this.isWanted = false
     const stopped = this.#enqueue(async () => {
+      // These writes were accepted, so they have to go ahead of the leave.
+      if (this.#agent) this.#send(Infinity)
       await this.#detach()?.close()
       this.#markStopped()
     })
@@ -229,10 +231,10 @@ class GossiperAgent {
       })
   }
 
-  #send() {
+  #send(window = WINDOW) {
     const agent = this.#agent
     for (const key of this.#unsent) {
-      if (this.#inFlight >= WINDOW) return
+      if (this.#inFlight >= window) return
       this.#unsent.delete(key)
       this.#inFlight++
       this.#sendKey(agent, key).finally(() => {

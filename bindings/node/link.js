@@ -3,7 +3,7 @@
 
 const { Agent, CALL_REQUESTS } = require('./agent')
 const { GrapevineError, refused } = require('./errors')
-const { Deadline, Waiters } = require('./waiting')
+const { Deadline, Waiters, refuseAsStopped } = require('./waiting')
 
 const RECONNECT_MS = 100
 
@@ -17,6 +17,8 @@ class Link {
   #problem = refused('no_agent', 'the Grapevine agent does not answer')
   #isClosed = false
   #hasEnded = false
+  #waitsForAgent = true
+  #requests = 0
   #waiters = new Waiters()
   #pause = new Waiters()
 
@@ -37,17 +39,24 @@ class Link {
     return this.#agent?.problem || this.#options.outages?.problem ? undefined : this.#agent
   }
 
-  /** Resolves to a connection other than `previous`. */
-  async connected(deadline, previous) {
+  /** Resolves to a connection other than `previous`. Those who wait get it in order of `rank`. */
+  async connected(deadline, previous, rank) {
     const limit = deadline.within(this.#options.timeout)
     for (;;) {
       if (this.#options.outages?.problem) throw this.#options.outages.problem
       if (this.agent && this.agent !== previous) return this.agent
-      if (this.#hasEnded || this.#isClosed || !(await this.#waiters.wait(limit))) {
+      if (!this.#waitsForAgent) return refuseAsStopped()
+      if (this.#hasEnded || !(await this.#waiters.wait(limit, rank))) {
         const { code, message, details } = this.#problem
         throw refused(code, message, details)
       }
     }
+  }
+
+  /** Refuses the requests that would have to wait for another agent, now and from now on. */
+  stopWaiting() {
+    this.#waitsForAgent = false
+    this.#waiters.wakeAll()
   }
 
   /** Fails the requests that are waiting for a connection or a reply. */
@@ -62,7 +71,9 @@ class Link {
    */
   async request(name, fields, deadline, { isIdempotent = true, onEffect } = {}) {
     const hasEffect = CALL_REQUESTS.has(name) || !isIdempotent
-    let agent = this.agent ?? (await this.connected(deadline))
+    // A stopping agent may refuse requests in any order, but the next one must get them in this one.
+    const rank = ++this.#requests
+    let agent = this.agent ?? (await this.connected(deadline, undefined, rank))
     let mayHaveRun = false
     for (;;) {
       try {
@@ -79,7 +90,7 @@ class Link {
         if (!isLost && !isRefused) fail(error)
         // With `.catch`, this would take a tick longer, and later requests would overtake this one.
         try {
-          agent = await this.connected(deadline, agent)
+          agent = await this.connected(deadline, agent, rank)
         } catch (problem) {
           fail(problem)
         }
@@ -92,6 +103,7 @@ class Link {
     this.#options.outages?.close()
     this.#problem = refused('stopped', 'the node was closed')
     this.#agent = undefined
+    this.#waitsForAgent = false
     this.#pause.wakeAll()
     await this.#opened?.close()
     await this.ended

@@ -29,7 +29,7 @@ const { argumentsOf, checkNoMore, environment, findUnknown, normalize } = requir
 const { SharedKeys, Topic, entryIn } = require('./shared')
 const { ASYNC_DISPOSE, EventQueue, Stream, View, Watch } = require('./streams')
 const { Json, callJsonOf, jsonOf, objectOf, parseLine, patternJsonOf } = require('./values')
-const { Deadline, Slots, repeatIfOverloaded } = require('./waiting')
+const { Deadline, Slots, Tasks, refuseAsStopped, repeatIfOverloaded } = require('./waiting')
 
 // The agent stops reading from a connection with 256 waiting messages, which would hold up other
 // requests. So messages beyond this number wait here, where their timeouts keep running.
@@ -87,6 +87,9 @@ class Node extends EventEmitter {
   #ready
   #leaving
   #isDrained = false
+  #hasLeft = false
+  // The shared writes and messages that the link has accepted.
+  #writes = new Tasks()
   #publishing = new Slots(MAX_PUBLISHING)
   // What shared keys and topics need from this node.
   #access = {
@@ -309,7 +312,7 @@ class Node extends EventEmitter {
     // The stream would wait forever. Only the node's own connection knows about outages.
     const failInOutage = async () => {
       while (isWaiting) {
-        if (!(await this.isReady())) await this.services()
+        if ((await this.health()) === 'joining') await this.services()
         await sleep(RECHECK_MS, undefined, { ref: false })
       }
       return confirmed
@@ -442,11 +445,17 @@ class Node extends EventEmitter {
   }
 
   async health(options = {}) {
-    return (await this.#request('health', {}, signalOf(options))).health
+    return (await this.#health(signalOf(options))).health
   }
 
   async isReady(options = {}) {
-    return (await this.#request('health', {}, signalOf(options))).ready
+    return (await this.#health(signalOf(options))).ready
+  }
+
+  #health(signal) {
+    // A shared agent stays ready. The pause keeps a loop that polls from blocking the leave.
+    if (this.#leaving && !this.#hasLeft) return sleep(0, { health: 'leaving', ready: false })
+    return this.#request('health', {}, signal)
   }
 
   async metrics(options = {}) {
@@ -532,10 +541,13 @@ class Node extends EventEmitter {
 
   async #leave(deadline) {
     const agent = this.#outages?.problem ? undefined : this.#agent
-    await this.#calls.drain(agent, { isShared: this.#isAttached, deadline })
+    await this.#calls.drain(agent, this.#link, { isShared: this.#isAttached, deadline })
     this.#isDrained = true
     await Promise.all([...this.#streams].map((stream) => stream.return()))
+    // A dedicated agent answers them as part of its leave.
+    if (this.#isAttached) await this.#writes.finished(deadline).catch(unless('ABORT_ERR'))
     await this.#link.close()
+    this.#hasLeft = true
     const problem = this.#agent?.leaveProblem
     if (['not_replicated', 'not_saved'].includes(problem?.code)) throw problem
   }
@@ -570,7 +582,15 @@ class Node extends EventEmitter {
   #write(name, fields, options) {
     const deadline = waitDeadline(options)
     const fieldsFor = () => ({ ...fields, timeout_ms: deadline.left })
-    const send = () => this.#link.request(name, fieldsFor, deadline, { isIdempotent: false })
+    const send = async () => {
+      if (this.#isDrained) return refuseAsStopped()
+      this.#writes.begin()
+      try {
+        return await this.#link.request(name, fieldsFor, deadline, { isIdempotent: false })
+      } finally {
+        this.#writes.end()
+      }
+    }
     return traced(name === 'publish' ? () => this.#publishInTurn(deadline, send) : send)
   }
 

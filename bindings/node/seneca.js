@@ -10,7 +10,7 @@ const { Link } = require('./link')
 const { findProgram, givenControl, runningControl } = require('./locate')
 const { checkSecurityOption, checkNoMore } = require('./settings')
 const { ASYNC_DISPOSE } = require('./streams')
-const { MAX_WAITING } = require('./waiting')
+const { Deadline, MAX_WAITING } = require('./waiting')
 
 const OPTIONS = setOf(`
   args cluster control host key_file model pin pins port program seeds type wait`)
@@ -19,6 +19,10 @@ const IGNORED_OPTIONS = ['id', 'name', 'path', 'timeout']
 // An agent option that may be meant to turn encryption on, even if it is misspelled.
 const KEY_ARGUMENT = /(?<!\S)--(?!limits)[\w-]*(key|crypt|config)[\w-]*/i
 const WAIT_MS = 5000
+// How long calls wait for a shared agent that has stopped gracefully.
+const RESTART_MS = 10_000
+// How long `seneca.close()` may wait for Seneca to become idle before new calls are refused.
+const IDLE_MS = 500
 const MIN_BACK_OFF_MS = 1000
 const MAX_BACK_OFF_MS = 30_000
 const OBSERVED = 'seneca/observe/'
@@ -56,6 +60,8 @@ class Member {
   #control
   // The reason why there is no agent now.
   #problem
+  // Until this deadline, a shared agent that has stopped gracefully is not a problem.
+  #restart
   // While this is true, calls whose action no member offers are held.
   #isJoining = false
   // Set once `close` was called. Calls are still made and answered until `#isClosed`.
@@ -74,6 +80,8 @@ class Member {
   #elsewhere
   #next
   #held = new Set()
+  // Also counts the calls that were held, and that Seneca is about to start.
+  #heldOrStarting = 0
   #calls = new Calls()
   #refreshing = false
   #isStale = false
@@ -134,7 +142,10 @@ class Member {
   async #close() {
     // Seneca starts the messages that it has just been given in the next turn of the event loop.
     await nextTurn()
-    await this.#calls.drain(this.#agent, { isShared: Boolean(this.#control) })
+    await this.#calls.drain(this.#agent, this.#link, {
+      isShared: Boolean(this.#control),
+      hasHeldWork: this.#options?.model === 'observe' || this.#heldOrStarting > 0,
+    })
     this.#isClosed = true
     clearTimeout(this.#timer)
     this.#others.clear()
@@ -152,6 +163,7 @@ class Member {
     this.#beginJoining()
     this.#link = new Link({
       open: () => this.#open(),
+      timeout: RESTART_MS,
       setUp: (agent) => this.#setUp(agent),
       onEvent: (event) => this.#onEvent(event),
       reconnects: (problem) => this.#onEnd(problem),
@@ -186,12 +198,13 @@ class Member {
 
   async #setUp(agent) {
     if (this.#control) {
-      if (this.#problem) await agent.request('resume')
+      await agent.request('resume', { first: !this.#agent && !this.#problem })
       await this.#checkEncryption(agent)
     }
     if (this.#closing) return
     this.#agent = agent
     this.#problem = undefined
+    this.#restart = undefined
     this.#beginJoining()
     // An agent answers immediately, possibly before it has joined. Calls therefore wait for offers.
     await agent.request('events', { prefix: OFFERED })
@@ -257,6 +270,9 @@ class Member {
   /** Fails the calls that are waiting for the agent. Returns whether to try again. */
   #onEnd(problem) {
     clearTimeout(this.#timer)
+    if (this.#agent?.hasSaidGoodbye) this.#restart ??= new Deadline(RESTART_MS)
+    const isRestarting = this.#restart?.left > 0 && problem.code !== 'config'
+    if (isRestarting && !this.#closing) return true
     const isRepeated = this.#control && this.#problem?.message === problem.message
     this.#problem = problem
     this.#others.clear()
@@ -404,6 +420,9 @@ class Member {
           partial: true,
         })
         const { found } = await this.#agent.request('find', { prefix: OBSERVED, partial: true })
+        // A stopping agent no longer lists all actions, but their calls can wait for the next one.
+        const { health } = await this.#agent.request('health')
+        if (health === 'leaving' || health === 'stopped') return
         this.#isPartial = joining
         this.#others = new Set(services.flatMap((service) => service.patterns))
         this.#observed = new Set(found.map(({ key }) => key.slice(OBSERVED.length)))
@@ -411,7 +430,7 @@ class Member {
       }
     } catch (error) {
       // `#setUp` reads them again after an agent restart.
-      if (this.#hasAgent && !this.#isClosed)
+      if (this.#hasAgent && !this.#isClosed && error.code !== 'stopped')
         this.#seneca.log.warn(`cannot read remote actions: ${error.message}`)
     } finally {
       this.#refreshing = false
@@ -483,16 +502,27 @@ class Member {
 
   async #send(request, call, msg, meta, fields) {
     if (this.#problem) throw this.#problem
+    for (let agent = this.#agent; ; agent = await this.#link.connected(call.deadline, agent)) {
+      try {
+        return await this.#sendTo(agent, request, call, msg, meta, fields)
+      } catch (error) {
+        const isForNextAgent = this.#control && error.code === 'stopped' && error.notRun
+        if (!isForNextAgent) throw error
+      }
+    }
+  }
+
+  async #sendTo(agent, request, call, msg, meta, fields) {
     const all = {
       message: this.#seneca.util.clean(msg),
-      ...call.fieldsFor(this.#agent),
+      ...call.fieldsFor(agent),
       ...(msg.idempotent$ && { idempotent: true }),
       // Every observer gets the message, so there is no member to select.
       ...(msg.shard$ !== undefined && request === 'act' && { shard: String(msg.shard$) }),
       ...(Object.keys(meta.custom ?? {}).length > 0 && { custom: meta.custom }),
       ...fields,
     }
-    const { result } = await this.#agent.request(request, all, call.deadline)
+    const { result } = await agent.request(request, all, call.deadline)
     return result ?? null
   }
 
@@ -565,6 +595,12 @@ class Member {
     this.#seneca.add(closing, function close(msg, reply) {
       settle(member.close(), () => this.prior(msg, reply))
     })
+    // Seneca only runs that action once it is idle, which a busy server never is.
+    const { close } = this.#seneca
+    this.#seneca.close = function (...args) {
+      setTimeout(() => member.close(), IDLE_MS).unref()
+      return close.apply(this, args)
+    }
   }
 
   #passOn(msg, reply, meta) {
@@ -581,8 +617,11 @@ class Member {
   #hold(seneca, msg, reply, meta) {
     const { code, message } = this.#problem ?? {}
     if (code) return reply(Object.assign(coded(code, message), { seneca: true }))
+    if (this.#calls.isDraining && !msg.call$ && !currentCall())
+      return reply(Object.assign(coded('stopped', 'this member was closed'), { seneca: true }))
     if (this.#held.size >= MAX_WAITING)
       return reply(coded('overloaded', `${MAX_WAITING} calls are already waiting`))
+    this.#heldOrStarting++
     const release = this.#calls.hold()
     this.#held.add({ seneca, msg, reply, meta, release, parent: currentCall() })
   }
@@ -604,7 +643,10 @@ class Member {
       // Without time left, Seneca reports the timeout.
       if (timeout$ > 0) runFor(parent, () => seneca.act(message, reply))
       // By then, Seneca has started the message.
-      setImmediate(release)
+      setImmediate(() => {
+        this.#heldOrStarting--
+        release()
+      })
     }
   }
 

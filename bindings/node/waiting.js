@@ -1,6 +1,7 @@
 'use strict'
 // Deadlines, bounded queues and retries, for requests that cannot be sent immediately.
 
+const { setImmediate: nextTurn } = require('node:timers/promises')
 const { aborted, refused } = require('./errors')
 
 const MAX_WAITING = 10_000
@@ -40,10 +41,11 @@ class Deadline {
 
 /** A bounded queue of waiting tasks. */
 class Waiters {
-  #waiting = new Set()
+  // The rank of each task, by the function that wakes it.
+  #waiting = new Map()
 
   /** Resolves to true when woken, or to false at the deadline. Rejects if the queue is full. */
-  async wait(deadline) {
+  async wait(deadline, rank = 0) {
     deadline.throwIfAborted()
     if (this.#waiting.size >= MAX_WAITING) {
       throw refused('overloaded', `${MAX_WAITING} requests are already waiting`)
@@ -58,19 +60,20 @@ class Waiters {
       const wake = () => end(resolve, true)
       const timer = startTimer(deadline.left, () => end(resolve, false))
       const unlisten = onAbort(deadline.signal, () => end(reject, aborted(deadline.signal)))
-      this.#waiting.add(wake)
+      this.#waiting.set(wake, rank)
     })
   }
 
   /** Wakes the oldest task. Returns false if there is none. */
   wakeOne() {
-    const [wake] = this.#waiting
+    const [wake] = this.#waiting.keys()
     wake?.()
     return wake !== undefined
   }
 
+  /** Wakes all tasks, the lowest rank first. */
   wakeAll() {
-    for (const wake of this.#waiting) wake()
+    for (const [wake] of [...this.#waiting].sort(([, a], [, b]) => a - b)) wake()
   }
 }
 
@@ -104,6 +107,10 @@ class Slots {
 class Tasks {
   #count = 0
   #waiters = new Waiters()
+
+  get isIdle() {
+    return this.#count === 0
+  }
 
   begin() {
     this.#count++
@@ -154,6 +161,12 @@ function startTimer(ms, callback) {
   return setTimeout(callback, Math.min(ms, MAX_TIMER_MS))
 }
 
+/** Rejects in the next turn. Otherwise, a loop that keeps trying would block the leave itself. */
+async function refuseAsStopped() {
+  await nextTurn()
+  throw refused('stopped', 'the node was closed')
+}
+
 function notSent() {
   return refused('action_timeout', 'the call timed out before it could be sent')
 }
@@ -166,6 +179,7 @@ module.exports = {
   Waiters,
   notSent,
   onAbort,
+  refuseAsStopped,
   repeatIfOverloaded,
   startTimer,
 }

@@ -735,3 +735,31 @@ test('odd fields in a result or an error do not crash the caller', async (t) => 
   await assert.rejects(client.act('cmd:odd,fail:true'), /odd\0/)
   assert.equal({}.polluted, undefined)
 })
+
+test('calls wait for a shared agent that restarts gracefully', async () => {
+  const control = join(folder, 'restarted')
+  const server = await member({ pin: 'role:api' }, { 'role:api': () => ({}) })
+  const args = ['--bind', '127.0.0.1:0', '--control', control, '--seed', server.addr]
+  const { child } = await startAgent(...args)
+  const client = await member({ control, wait: TIMEOUT_MS })
+  await client.act('role:api')
+  const calls = []
+  child.kill('SIGTERM')
+  await until('it has exited', () => calls.push(client.act('role:api')) && child.exitCode !== null)
+  await Promise.all([...calls, startAgent(...args)])
+})
+
+test('seneca.close() stops taking calls although Seneca is never idle', async () => {
+  let finish
+  const slow = () => new Promise((resolve) => (finish = resolve))
+  const { server, client } = await pair('role:api', { 'role:api': () => ({}), 'role:api,cmd:slow': slow })
+  server.instance.options({ close_delay: 2 * TIMEOUT_MS })
+  await until('it is offered', () => client.instance.has('role:api,cmd:slow'))
+  const call = client.act('role:api,cmd:slow')
+  await until('it runs', () => finish)
+  const closed = close(server.instance)
+  await until('it refuses', () => client.act('role:api', { timeout$: 500 }).then(() => false, () => true))
+  finish({ done: true })
+  assert.deepEqual(await call, { done: true })
+  await closed
+})

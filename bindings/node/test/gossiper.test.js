@@ -418,3 +418,10 @@ test('reads and events follow a model through bursts, restarts and crashes', asy
     })
   }
 })
+
+test('keys that are set right before a stop still reach the peers', async (t) => {
+  const [reader, writer] = await cluster(t, {}, { settings: { leave_timeout: 30_000 } })
+  for (let n = 1; n <= 100; n++) writer.setLocalState(`key${n}`, n)
+  await stop(writer)
+  await until('the last one arrives', () => reader.seen.update.some(([, key]) => key === 'key100'))
+})
