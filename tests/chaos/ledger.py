@@ -98,6 +98,12 @@ class Ledger:
         units = {*workers, *(WORKERS[name].agent for name in workers)}
         return [o for o in self.outages if o.unit in units and o.start <= end and start <= o.end]
 
+    def may_refuse(self, worker, start, end):
+        """Returns whether a signal explains an error. The graceful restart of an agent only does
+        for the CLI, because the packages wait for the next agent."""
+        outages = self.outages_of([worker], start, end)
+        return any(o.kind != "term" or worker in (o.unit, "shell") for o in outages)
+
     def stalled(self, start, end):
         return sum(length for when, length in self.stalls if start <= when <= end + length)
 

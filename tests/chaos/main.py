@@ -2,6 +2,8 @@
 
 import argparse
 import asyncio
+import contextlib
+import itertools
 import json
 import os
 import random
@@ -16,8 +18,8 @@ from pathlib import Path
 import raw_clients
 from ledger import Ledger
 from plan import AGENTS, CYCLE, DRAIN_SECONDS, MISCHIEF, OPTIONAL, ROUND_SECONDS, SHARERS, WORKERS
-from plan import ATTACH_SECONDS, Call, Operation, Plan
-from rules import Audit, Report, check_ejection, is_due
+from plan import ATTACH_SECONDS, Call, Operation, Plan, workers_of
+from rules import Audit, Report, check_ejection, check_stop, is_due
 from sharing import Sharing
 from units import GRAPEVINE, Unit, Usage
 
@@ -26,6 +28,9 @@ PATIENCE = 30
 EPOCH_SECONDS = 300
 FULL_LENGTH = 60
 TICK = 0.02
+# The pause between two operations of a kind: at a worker that is stopping, and during a rollout.
+BUSY_PAUSE = 0.1
+ROLLOUT_PAUSE = 1
 # Growth that is not a leak: a second connection to and from some members, and allocators' reserves.
 ALLOWANCE = Usage(megabytes=48, threads=16, descriptors=16)
 
@@ -41,15 +46,18 @@ class Driver:
         self.plan = Plan(options.seed, options.without)
         self.ledger = Ledger(directory / "ledger")
         self.report = Report(options.seed)
-        self.sharing = Sharing(self.ledger, self.report)
+        self.sharing = Sharing(self.ledger, self.report, allows_gaps=not options.rollouts)
         self.units = {}
-        # The workers that have been sent a signal, and get no commands until they are back.
+        # The workers that are being restarted, and get no commands until they are back.
         self.away = set()
         self.round_start = 0
 
     async def run(self):
         watcher = asyncio.create_task(self.follow_ledger())
         await self.deploy()
+        if self.options.rollouts:
+            await self.roll_out()
+            return
         rounds = self.plan.rounds()
         is_full_length = self.options.seconds >= FULL_LENGTH
         played = 0
@@ -62,14 +70,63 @@ class Driver:
                 played += 1
                 if watcher.done():
                     watcher.result()
-            await self.come_to_rest()
+            await asyncio.gather(self.come_to_rest(), self.restart_busy_agent())
             await self.check_sharing()
             if not {"long-outage", "sharing"} & set(self.options.without):
                 await self.outlast_the_timeout()
             await self.check_sharing()
+            await self.come_to_rest()
             await self.check_resources()
+        if "term" not in self.options.without:
+            await self.stop_dedicated_nodes()
         if is_full_length:
             self.check_coverage()
+
+    async def roll_out(self):
+        """Restarts the members one by one under load. Nothing else goes wrong meanwhile."""
+        for _ in range(self.options.rollouts):
+            async with self.keep_busy(WORKERS, ["call"], ROLLOUT_PAUSE):
+                for name in self.plan.rollout():
+                    if name in AGENTS:
+                        await self.expect_no_failures(name)
+                    await self.restart(name)
+                    self.audit()
+            await self.check_sharing()
+            self.report.coverage["mischief"]["rollout"] += 1
+        await self.come_to_rest()
+        for name in ["seed", *AGENTS]:
+            await self.expect_no_failures(name)
+
+    async def restart(self, name):
+        outage = self.ledger.begin_outage(name, "term")
+        await self.terminate(self.units[name])
+        await self.start(name)
+        self.away.remove(name)
+        await self.end_outage(outage)
+
+    async def restart_busy_agent(self):
+        """Picks the agent that the long outage kills anyway, so that no leak is hidden."""
+        for name, kind in self.plan.long_outages().items():
+            if kind == "kill" and "term-agent" not in self.options.without:
+                async with self.keep_busy(workers_of(name), ["call"], BUSY_PAUSE):
+                    await asyncio.sleep(1)
+                await self.restart(name)
+
+    async def stop_dedicated_nodes(self):
+        """Makes sure that every run stops a busy node in every language."""
+        names = [name for name in WORKERS if not WORKERS[name].agent]
+        for name in names:
+            self.ledger.begin_outage(name, "term")
+        await asyncio.gather(*(self.terminate(self.units[name]) for name in names))
+        accounts = self.ledger.accounts.values()
+        await until(lambda: all(a.first("ended") for a in accounts if a.first("issued")), PATIENCE)
+        for account in accounts:
+            Audit(account, self.ledger, self.report).check()
+
+    async def expect_no_failures(self, agent):
+        reply = await asyncio.to_thread(self.units[agent].ask, "stats")
+        if failures := reply["stats"]["failures"]:
+            self.report.fail("graceful-shutdown", agent, f"it has seen {failures} members fail")
 
     async def deploy(self):
         # Handshakes are slow in an unoptimized build.
@@ -115,7 +172,7 @@ class Driver:
             if lost:
                 self.ledger.stalls.append((time.time(), lost))
             self.report.coverage["seconds"].update(total=elapsed, stalled=lost)
-            self.ledger.read()
+            self.sharing.read()
 
     async def play(self, round):
         if self.options.verbose:
@@ -185,16 +242,13 @@ class Driver:
             unit.signal(signal.SIGCONT)
         else:
             if kind == "term":
-                unit.terminate()
-                await asyncio.sleep(DRAIN_SECONDS / 2)
+                await self.terminate(unit)
             self.away.add(unit.name)
             if kind == "exit":
                 # The round's other mischief may have filled the queue of `work`.
                 caller = "c" if unit.name == "rust" else "rust"
                 self.issue(Call(caller, "canary", unit.name, "exit"))
                 await until(unit.has_ended, 4)
-            elif kind == "term":
-                await self.expect_clean_exit(unit)
             await self.start(unit.name)
             self.away.remove(unit.name)
             await self.call_predecessor(unit)
@@ -234,7 +288,7 @@ class Driver:
     async def call_predecessor(self, unit):
         """Calls the member whose port the unit has taken over. It may still be listed as alive."""
         predecessor = f"{unit.name}-{unit.starts - 1}"
-        worker = next(w.name for w in WORKERS.values() if unit.name in (w.name, w.agent))
+        worker = workers_of(unit.name)[0]
         call = Call(worker, "canary", worker)
         account = self.ledger.open(call, is_probe=True)
         message = (f"chaos:canary,pool:{worker}", json.dumps({"plan": f"{call.id} ok 0 -"}))
@@ -245,15 +299,51 @@ class Driver:
         for run in account.all("started"):
             self.report.fail("right-member", run.worker, f"it ran a call to {predecessor}", [run])
 
-    async def expect_clean_exit(self, unit):
-        await until(unit.has_ended, PATIENCE)
+    @contextlib.asynccontextmanager
+    async def keep_busy(self, workers, kinds, pause):
+        """Makes the workers write and publish, and `call` or `answer`, until the block ends."""
+        series = [(name, kind) for name in workers for kind in kinds]
+        if "sharing" not in self.options.without:
+            series += itertools.product(set(workers) & set(SHARERS), ["set", "publish"])
+        tasks = [asyncio.create_task(self.repeat(name, kind, pause)) for name, kind in series]
+        yield
+        for task in tasks:
+            if not task.cancel():
+                task.result()
+
+    async def repeat(self, name, kind, pause):
+        while True:
+            if name not in self.away:
+                await self.complete(self.plan.filler(name, kind), name)
+            await asyncio.sleep(pause)
+
+    async def complete(self, step, name):
+        """Starts a call or an operation, and waits until it or the worker has ended."""
+        if isinstance(step, Call):
+            account = self.issue(step)
+            await until(lambda: account.first("ended") or name in self.away, PATIENCE)
+        else:
+            attempt = self.attempt(step)
+            await until(lambda: attempt.done or name in self.away, PATIENCE)
+
+    async def terminate(self, unit):
+        """Stops a unit gracefully, and offers it new work until it has exited."""
+        began = time.time() + (DRAIN_SECONDS if unit.name in WORKERS else 0)
+        async with self.keep_busy(workers_of(unit.name), ["call", "answer"], BUSY_PAUSE):
+            unit.terminate()
+            await until(unit.has_ended, PATIENCE)
+        self.away.add(unit.name)
+        self.ledger.read()
+        check_stop(unit.name, began, time.time(), self.ledger, self.report)
+        if self.options.verbose:
+            print(f"{time.time():.3f} {unit.name} has stopped in {time.time() - began:.2f} s")
         if unit.process.returncode != 0:
             problem = f"its exit status after SIGTERM is {unit.process.returncode}"
             self.report.fail("graceful-shutdown", unit.name, problem, unit.last_words())
 
     async def end_outage(self, outage):
         """Waits until the unit can call and be called, and its previous self is gone."""
-        workers = [w.name for w in WORKERS.values() if outage.unit in (w.name, w.agent)]
+        workers = workers_of(outage.unit)
         for caller, worker in await self.unreachable(pairs_with(workers), "canary"):
             if self.units[caller].has_ended() or self.units[worker].has_ended():
                 continue
@@ -330,8 +420,10 @@ class Driver:
         self.ledger.strays.clear()
 
     async def come_to_rest(self):
-        while self.ledger.accounts:
-            await asyncio.sleep(1)
+        """Waits until the calls that have been made so far are checked."""
+        earlier = set(self.ledger.accounts)
+        while earlier & self.ledger.accounts.keys():
+            await asyncio.sleep(0.1)
             self.audit()
 
     async def check_sharing(self):
@@ -409,6 +501,9 @@ def parse_options():
         default=[],
         metavar="KIND,...",
         help=f"mischief to leave out: {', '.join(OPTIONAL)}",
+    )
+    parser.add_argument(
+        "--rollouts", type=int, metavar="N", help="play N rolling restarts instead of the mischief"
     )
     parser.add_argument("--verbose", action="store_true", help="print each round and measurement")
     options = parser.parse_args()

@@ -71,6 +71,13 @@ CYCLE = len(SIGNALS) + len(OUTLIERS) + 1
 # Each round writes its own shared keys, because a later write would hide the loss of an earlier
 # one. The keys are used again after this many rounds.
 KEY_ROUNDS = 20
+# For the same reason, a worker that writes continuously goes through this many keys.
+BUSY_KEYS = 64
+
+
+def workers_of(unit):
+    """Returns the worker of this name, or the workers that are attached to this agent."""
+    return [worker.name for worker in WORKERS.values() if unit in (worker.name, worker.agent)]
 
 
 def patterns(name):
@@ -96,6 +103,8 @@ class Call:
     option: str = "plain"
     victim: str = "-"
     nested: Optional["Call"] = None
+    # Whether it is one of an endless series of short calls, which must not hold up a stop.
+    is_filler: bool = False
     at: float = 0
     id: int = field(default_factory=itertools.count(1).__next__)
 
@@ -143,6 +152,7 @@ class Plan:
         self.has_keys = self.random.random() < 0.5
         self.sharing = SharingPlan(seed)
         self.decks = {}
+        self.busy_keys = {name: itertools.cycle(range(BUSY_KEYS)) for name in SHARERS}
         self.spared = []
         self.units = [name for name in WORKERS if name != "shell"] + AGENTS
         self.random.shuffle(self.units)
@@ -156,6 +166,24 @@ class Plan:
         # A restart would hide the leaks of an agent that is spared.
         agents = sorted(["agent-east", "agent-west"], key=self.spared.__contains__)
         return dict(zip(agents, ["kill", "stop"]))
+
+    def rollout(self):
+        """Returns the order of a rolling restart: every member, and one attached worker."""
+        attached = [name for name in self.units if name in WORKERS and WORKERS[name].agent]
+        units = [name for name in self.units if name not in attached]
+        units.append(self.draw("rollout", attached))
+        return self.random.sample(units, len(units))
+
+    def filler(self, name, kind):
+        """Returns the next call or operation that keeps a worker busy. It draws no random numbers,
+        because the timing decides how many are needed."""
+        if kind == "publish":
+            return Operation(name, "publish")
+        if kind == "set":
+            return Operation(name, "set", f"busy/{name}/{next(self.busy_keys[name])}")
+        other_half = "west" if WORKERS[name].half == "east" else "east"
+        caller, pool = (name, other_half) if kind == "call" else (POOLS[other_half][-1], name)
+        return Call(caller, "canary", pool, "sleep", 100, 8000, is_filler=True)
 
     def rounds(self):
         while True:
@@ -371,7 +399,6 @@ class SharingPlan:
             steps += [(self.moment(), name, "publish", "-")] * self.random.randint(1, 4)
             if round.unit in (name, WORKERS[name].agent):
                 steps += self.around_signal(round, name, f"{prefix}/{name}")
-        # The ids grow with time, so they also tell the order of each worker's messages.
         return [Operation(name, verb, key, at) for at, name, verb, key in sorted(steps)]
 
     def around_signal(self, round, name, prefix):

@@ -3,12 +3,14 @@
 import collections
 import json
 
-from plan import DRAIN_SECONDS, POOLS, WORKERS
+from plan import DRAIN_SECONDS, POOLS, WORKERS, workers_of
 
 # Seconds that a process may wait for a core, in addition to the stalls that the driver has noticed.
 SLACK = 0.75
 # A message to all may wait in a queue for this long before it counts as dropped.
 TELL_SECONDS = 20
+# How long a graceful stop may outlast the calls that it has accepted.
+STOP_SECONDS = 2
 EXAMPLES = 2
 NO_ANSWER = ("action_timeout", "connection_lost")
 FAILING = ("fail", "refuse", "throw", "unencodable")
@@ -70,6 +72,7 @@ class Audit:
         if self.call.verb == "act":
             self.answer_arrives()
             self.canary_succeeds()
+            self.completes_or_is_refused()
         else:
             self.reaches_all()
 
@@ -161,6 +164,21 @@ class Audit:
             rule = "graceful-shutdown" if self.hit(self.pool, "term") else "canary-succeeds"
             self.fail(rule, self.provider(), f"a well-behaved call got {self.error['code']}")
 
+    def completes_or_is_refused(self):
+        """A stop on either side doesn't cut off a call, and attached callers don't notice it."""
+        caller = self.call.caller
+        if not self.call.is_filler or not self.ended or "result" in self.outcome:
+            return
+        if self.hit([caller, *self.pool], "kill", "stop"):
+            return
+        code = self.error.get("code", "no output")
+        # Seneca's errors don't say whether the call has run, nor does the CLI without an agent.
+        cannot_tell = caller == "seneca" or not self.error
+        if self.runs or not (self.error.get("not_run") or cannot_tell):
+            self.fail("graceful-shutdown", caller, f"it got {code}, which is not a refusal")
+        elif len(self.pool) > 1 and not self.ledger.may_refuse(caller, self.start, self.end):
+            self.fail("graceful-shutdown", caller, f"it got {code}, but wasn't stopping")
+
     def reaches_all(self):
         if not self.ended or self.is_caller_gone() or self.is_delayed():
             return
@@ -250,6 +268,26 @@ def is_due(account, now):
     if account.call.verb == "tell-all" and is_queued:
         return now > account.opened + TELL_SECONDS
     return now > account.opened + 9 and (ended is not None or now > account.deadline() + 6)
+
+
+def check_stop(unit, began, ended, ledger, report):
+    """A stop ends soon after the planned calls, however many fillers are offered meanwhile."""
+    workers = workers_of(unit)
+    ends = [began]
+    for account in ledger.accounts.values():
+        if account.call.is_filler:
+            continue
+        lines = {line.event: line.time for line in account.lines if line.worker in workers}
+        if "started" in lines:
+            ends.append(lines.get("finished", account.deadline()))
+        if "ended" in lines and not account.first("ended").data.get("error", {}).get("not_run"):
+            ends.append(lines["ended"])
+    idle_since = max(ends)
+    if ended - idle_since > STOP_SECONDS + SLACK + ledger.stalled(idle_since, ended):
+        problem = f"it took {ended - began:.2f} s, but its calls only {idle_since - began:.2f} s"
+        report.fail("stops-in-time", unit, problem)
+    slowest = report.coverage["slowest stop in ms"]
+    slowest[unit] = max(slowest[unit], (ended - began) * 1000)
 
 
 def check_ejection(accounts, report):

@@ -18,7 +18,7 @@ LINGER_SECONDS = 30
 # Writes are ordered by time, and closer ones than this count as concurrent.
 CLOCK_SECONDS = 0.01
 # An operation that fails with one of these codes has no effect.
-REFUSALS = ("overloaded", "not_joined", "map_full")
+REFUSALS = ("overloaded", "not_joined", "map_full", "stopped")
 
 
 @dataclass
@@ -36,7 +36,7 @@ class Attempt:
         return self.done is not None and not self.error()
 
     def is_refused(self):
-        return self.error().get("code") in REFUSALS
+        return self.error().get("code") in REFUSALS or self.error().get("not_run")
 
     def end(self):
         """Returns the latest time at which it can have taken effect."""
@@ -57,7 +57,7 @@ class Reader:
     # The id of the write that it sees, by key.
     view: dict = field(default_factory=dict)
     received: set = field(default_factory=set)
-    # The id of the latest message, by the worker that has published it and its member's name.
+    # The latest message, by the worker that has published it and its member's name.
     latest: dict = field(default_factory=dict)
     # The number of messages that it was told it has missed, less those that it did miss.
     allowance: int = 0
@@ -66,9 +66,11 @@ class Reader:
 
 
 class Sharing:
-    def __init__(self, ledger, report):
+    def __init__(self, ledger, report, allows_gaps):
         self.ledger = ledger
         self.report = report
+        # Whether a running subscriber may miss messages, as long as it is told.
+        self.allows_gaps = allows_gaps
         self.attempts = {}
         self.writes = collections.defaultdict(list)
         # The messages that have not been checked for gaps yet.
@@ -114,6 +116,17 @@ class Sharing:
             self.report.coverage["sharing outcomes"][attempt.error().get("code", verb)] += 1
             if attempt.is_confirmed():
                 self.count("messages by" if verb == "publish" else "writes by", line.worker)
+            else:
+                self.check_error(attempt)
+
+    def check_error(self, attempt):
+        """During a graceful stop, the only error is a refusal by the worker that is stopping."""
+        name = attempt.operation.worker
+        period = (attempt.sent, attempt.done.time)
+        if {outage.kind for outage in self.ledger.outages_of([name], *period)} != {"term"}:
+            return
+        if not attempt.is_refused() or not self.ledger.may_refuse(name, *period):
+            self.report.fail("graceful-shutdown", name, "an operation has failed", [attempt])
 
     def on_change(self, reader, line):
         key = line.data["key"]
@@ -137,12 +150,12 @@ class Sharing:
             fail("message-once", "it got a message again")
         elif message.is_refused():
             fail("message-once", "it got a message that was refused")
-        elif message.is_confirmed() and int(id) < reader.latest.get(sender, 0):
+        elif message.is_confirmed() and message.sent < reader.latest.get(sender, message).sent:
             fail("message-order", f"it got a message after {reader.latest[sender]}")
         elif self.due(message) < reader.started:
             fail("no-replay", f"it got a message from before its start at {reader.started:.3f}")
         reader.received.add(id)
-        reader.latest[sender] = int(id)
+        reader.latest[sender] = message
 
     def check_views(self):
         """Checks that the workers see every write that has had time to reach them."""
@@ -199,7 +212,7 @@ class Sharing:
                     violations.append(("keys-agree", name, problem, self.writes[key][-8:]))
         for reader in self.readers:
             gaps = self.gaps(reader)
-            if len(gaps) > reader.allowance:
+            if len(gaps) > (reader.allowance if self.allows_gaps else 0):
                 problem = f"it has missed {len(gaps)} messages, but was told of {reader.allowance}"
                 violations.append(("gaps-are-reported", reader.worker, problem, gaps[:8]))
         return violations

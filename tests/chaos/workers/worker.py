@@ -20,6 +20,8 @@ LEDGER = os.open(os.environ["CHAOS_LEDGER"], os.O_WRONLY | os.O_APPEND)
 IS_ASYNC = "CHAOS_ASYNC" in os.environ
 CANCEL_AFTER = 0.05
 calls_under_way = set()
+# Keeps a call from starting while the process exits.
+exit_lock = threading.Lock()
 operations = queue.SimpleQueue()
 
 
@@ -61,7 +63,8 @@ class Command:
         self.report = {"canceled": True}
 
     def __enter__(self):
-        calls_under_way.add(self)
+        with exit_lock:
+            calls_under_way.add(self)
         record("issued", self.id)
 
     def __exit__(self, kind, error, trace):
@@ -265,9 +268,11 @@ async def main():
         await (node.leave_async(15) if IS_ASYNC else asyncio.to_thread(node.leave, 15))
     except grapevine.Error as error:
         print(error, file=sys.stderr)
-    while calls_under_way:
+    while True:
+        with exit_lock:
+            if not calls_under_way:
+                os._exit(0)
         await asyncio.sleep(0.02)
-    os._exit(0)
 
 
 if "CHAOS_CONTROL" in os.environ:

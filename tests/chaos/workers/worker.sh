@@ -75,7 +75,15 @@ operate() { # VERB ID KEY
     list) command=(shared list) ;;
     publish) command=(publish chaos "$2") ;;
   esac
-  report=$("$GRAPEVINE" "${command[@]}" --json) || report=${report:-'{"error":{"code":"failed"}}'}
+  local errors=$TMPDIR/shell.errors
+  if ! report=$("$GRAPEVINE" "${command[@]}" --json 2> "$errors"); then
+    cat "$errors" >&2
+    # The CLI prints no JSON unless an agent has responded.
+    if grep -q 'there is no control socket' "$errors"; then
+      report='{"error":{"code":"no_agent","not_run":true}}'
+    fi
+    report=${report:-'{"error":{"code":"failed"}}'}
+  fi
   record done "$2" "${report//$'\n'/ }"
 }
 
