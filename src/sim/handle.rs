@@ -32,7 +32,10 @@ pub struct Sim {
     start: Instant,
     thread: ThreadId,
     has_seen_other_thread: Arc<AtomicBool>,
+    background_task: Arc<Mutex<Option<Task>>>,
 }
+
+type Task = Box<dyn FnMut(Duration) + Send>;
 
 impl Sim {
     /// Creates an empty simulation. All of its randomness is derived from `seed`.
@@ -50,6 +53,7 @@ impl Sim {
             engine: Arc::new(Mutex::new(engine)),
             thread: thread::current().id(),
             has_seen_other_thread: Arc::default(),
+            background_task: Arc::default(),
         }
     }
 
@@ -113,11 +117,27 @@ impl Sim {
     pub fn run_until(&self, timeout: Duration, mut condition: impl FnMut() -> bool) -> bool {
         let end = self.engine().now() + timeout;
         while !condition() {
+            self.run_background_task();
             if !self.engine().step(end).unwrap_or(false) {
                 return condition();
             }
         }
         true
+    }
+
+    /// Calls `task` with the elapsed time before each step for which `call` blocks, so that it can
+    /// stand in for another thread. Like all of `internals`, this may change in any release.
+    #[doc(hidden)]
+    pub fn with_background_task<R>(
+        &self,
+        task: impl FnMut(Duration) + Send + 'static,
+        call: impl FnOnce() -> R,
+    ) -> R {
+        *self.background_task.lock() = Some(Box::new(task));
+        let result = call();
+        // The task may own a node, so it has to be dropped outside the lock.
+        let _task = self.background_task.lock().take();
+        result
     }
 
     /// Sets the packet loss, delay and other faults for the whole network.
@@ -210,6 +230,13 @@ impl Sim {
     /// Restores all cut links, resumes all paused nodes, and clears all other faults.
     pub fn heal(&self) {
         self.engine().calm();
+    }
+
+    fn run_background_task(&self) {
+        // The task is taken out while it runs, because it may block too.
+        let Some(mut task) = self.background_task.lock().take() else { return };
+        task(self.elapsed());
+        *self.background_task.lock() = Some(task);
     }
 
     fn check_thread(&self) {

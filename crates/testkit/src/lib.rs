@@ -15,6 +15,7 @@
 #[macro_use]
 extern crate grapevine_watchdog;
 
+pub mod busy;
 pub mod checker;
 pub mod forge;
 pub mod hostile;

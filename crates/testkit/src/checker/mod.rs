@@ -117,6 +117,8 @@ pub enum Rule {
     ClustersStayApart,
     /// On a healthy network a leave is confirmed, and nobody reports it as a failure.
     LeavingIsNotFailing,
+    /// A leave is quick on a healthy network, although the application keeps writing.
+    StopsAreQuick,
     /// The key check refuses a step that would cut off a member.
     KeyStepsAreChecked,
     /// On a network that has recovered, all members learn of a crash within three intervals, even

@@ -8,6 +8,7 @@ use fastrand::Rng;
 use grapevine::internals::{Cause, DnsFaults, Draws, Faults, Instant, Purpose, Scope, Violation};
 use grapevine::{Builder, Config, Error, EventFilter, MemberFilter, PeerAddr};
 
+use crate::busy::{self, STOP_WITHIN};
 use crate::checker::{Checks, Rule};
 use crate::liar::Liar;
 use crate::recorder::Recorder;
@@ -32,6 +33,8 @@ const PROVISIONAL: ([u8; 4], u16) = ([172, 17, 0, 1], 9_000);
 /// How long the operator waits for a leave, and for a join, on a LAN.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A timeout may last this many times as long on a clock that drifts.
+const SLOWEST_CLOCK: f64 = 1.1;
 
 /// What distinguishes one process from another.
 pub(super) struct Launch {
@@ -521,10 +524,15 @@ impl Run<'_> {
         if exit == Exit::Crash {
             self.slow_down_disk(id);
         }
+        let node = self.processes[id].node.clone();
+        let is_graceful = exit == Exit::Leave && !self.processes[id].is_paused;
+        if is_graceful {
+            // The last writes fall into the drain, like a handler's.
+            node.begin_leaving();
+        }
         self.share_last_words(id);
         self.apply_disk_faults();
-        let node = self.processes[id].node.clone();
-        if exit == Exit::Leave && !self.processes[id].is_paused {
+        if is_graceful {
             self.leave(id);
         } else {
             self.count(Operation::Stop);
@@ -548,7 +556,14 @@ impl Run<'_> {
         let has_bad_disk = self.disk_faults_since(self.processes[id].member, self.now()).is_some();
         let held = self.holdings(id);
         let to_save = self.holdings_to_save(id);
-        let result = self.processes[id].node.leave(LEAVE_TIMEOUT + self.time_for_links());
+        let for_links = self.time_for_links();
+        let timeout = LEAVE_TIMEOUT + for_links;
+        let must_be_quick = must_succeed && self.can_hand_over_quickly(id);
+        let limit =
+            if must_be_quick { STOP_WITHIN + for_links } else { timeout.mul_f64(SLOWEST_CLOCK) };
+        let stop = busy::leave(&self.sim, &self.processes[id].node, timeout);
+        self.check(Rule::StopsAreQuick, id, stop.problem(limit));
+        let result = stop.result;
         if result.is_ok() {
             self.check_handover(id, &held);
         }
@@ -566,6 +581,17 @@ impl Run<'_> {
             self.processes[id].left_cleanly = result.is_ok();
             self.check(Rule::LeavingIsNotFailing, id, result.err().map(|it| it.to_string()));
         }
+    }
+
+    fn can_hand_over_quickly(&self, id: usize) -> bool {
+        use Fault::{AtNode, BetweenSites, Network, OnLink};
+        // Messages get several round trips to spread, and the estimate outlasts a delay.
+        let had_delays = self
+            .faults_since(self.now() - self.intervals(60))
+            .any(|fault| matches!(fault, Network(_) | BetweenSites(_) | AtNode(..) | OnLink(..)));
+        // The last member waits for a successor.
+        let has_peers = self.running() != [id];
+        has_peers && !had_delays && self.processes[id].left_in_sync
     }
 
     /// Returns whether the new process has a provisional address. One without seeds never does.

@@ -8,6 +8,7 @@ use grapevine::internals::Violation;
 use grapevine::sim::{Faults, Sim};
 use grapevine::{Builder, MemberFilter, Node, PeerAddr, SharedKeys};
 
+use crate::busy::{self, STOP_WITHIN};
 use crate::checker::Rule;
 use crate::torture::coverage::{Coverage, Item};
 use crate::torture::deployment::{ALL, STEPS_TO_ENCRYPTION, address, keyring};
@@ -266,9 +267,14 @@ impl Cluster {
 
     pub(super) fn leave(&mut self, id: usize) {
         self.note(format_args!("lets process {id} leave"));
-        let timeout = TIMEOUT + self.time_for_links();
+        let for_links = self.time_for_links();
         let Some(process) = self.processes.remove(&id) else { return };
-        let error = process.node.leave(timeout).err();
+        let stop = busy::leave(&self.sim, &process.node, TIMEOUT + for_links);
+        // The last member waits for a successor.
+        let limit = if self.processes.is_empty() { TIMEOUT } else { STOP_WITHIN };
+        let delay = stop.problem(limit + for_links);
+        self.check(Rule::StopsAreQuick, delay.map(|it| format!("process {id}: {it}")));
+        let error = stop.result.err();
         self.check(Rule::LeavingIsNotFailing, error.map(|it| format!("process {id}: {it}")));
     }
 

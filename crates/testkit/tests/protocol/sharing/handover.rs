@@ -2,7 +2,7 @@
 
 use grapevine::sim::Faults;
 use grapevine::{Delivery, Error, Topic};
-use grapevine_testkit::ms;
+use grapevine_testkit::{busy, ms};
 
 use super::*;
 
@@ -106,4 +106,16 @@ fn write_that_was_handed_over_counts_as_replicated() {
     let write = members[1].shared.set("flag", &true).unwrap();
     members[1].node.leave_patiently(PATIENCE).unwrap();
     write.wait_replicated(PATIENCE).unwrap();
+}
+
+#[test]
+fn application_that_keeps_writing_does_not_hold_up_a_leave() {
+    each_seed(|sim| {
+        let members = cluster(sim, 3);
+        let node = &members[1].node;
+        Topic::new(node, "news").unwrap().publish("goodbye").unwrap();
+        let stop = busy::leave(sim, node, secs(60));
+        assert_eq!(stop.problem(busy::STOP_WITHIN), None);
+        stop.result.unwrap();
+    });
 }
