@@ -26,15 +26,15 @@ pub trait Drain: Send + Sync {
     /// Stops accepting new calls, without blocking.
     fn begin(&self);
     /// Waits up to `timeout` for the accepted calls, and closes the service.
-    fn finish(&self, timeout: Duration);
+    fn finish(&self, timeout: Duration, limit: Limit);
 }
 
 /// What the time that is given to a leave means.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Limit {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
     /// The application has chosen it.
     Hard,
-    /// It is a default, which only applies once the peers have stopped making progress.
+    /// It is a default, which is extended while the leave is making progress.
     Soft,
 }
 
@@ -133,7 +133,7 @@ impl Inner {
         self.begin_draining();
         let mut elapsed = Duration::ZERO;
         for service in self.services() {
-            service.finish(time_for_calls.saturating_sub(elapsed));
+            service.finish(time_for_calls.saturating_sub(elapsed), limit);
             elapsed = now() - start;
         }
         timeout.saturating_sub(elapsed).max(reserve)

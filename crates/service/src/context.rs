@@ -38,6 +38,11 @@ pub(super) struct Metadata {
     /// Whether the call has to run even if the service is stopping, because a call in progress
     /// depends on it, or because nobody could send it elsewhere. This never goes on the wire.
     pub(super) must_run: bool,
+    /// The IDs of the other services that are waiting for this call, directly or through further
+    /// calls, separated by spaces.
+    pub(super) callers: Arc<str>,
+    /// See [`Cause::Detached`](crate::work::Cause::Detached). This never goes on the wire.
+    pub(super) detached_depth: u8,
 }
 
 /// Information about the call being handled, such as its deadline and custom data.
@@ -156,6 +161,10 @@ impl Context {
         self.inner.metadata.must_run
     }
 
+    pub(super) fn detached_depth(&self) -> u8 {
+        self.inner.metadata.detached_depth
+    }
+
     pub(super) fn pattern_keys(&self) -> Option<Arc<[String]>> {
         self.inner.metadata.pattern_keys.clone()
     }
@@ -166,8 +175,14 @@ impl Context {
 
     /// The metadata of a call that the handler makes.
     pub(super) fn for_call(&self) -> Metadata {
-        let Metadata { transaction, custom, .. } = &self.inner.metadata;
-        Metadata { transaction: transaction.clone(), custom: custom.clone(), ..Metadata::default() }
+        let Metadata { transaction, custom, callers, detached_depth, .. } = &self.inner.metadata;
+        Metadata {
+            transaction: transaction.clone(),
+            custom: custom.clone(),
+            callers: callers.clone(),
+            detached_depth: *detached_depth,
+            ..Metadata::default()
+        }
     }
 
     /// The metadata of the same call when the handler passes it on to the next best action.

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine::support::{DRAIN_TIME, Drain, Listener};
+use grapevine::support::{DRAIN_TIME, Drain, Limit, Listener};
 use grapevine::{Error, Node, Subscription};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -421,7 +421,19 @@ impl Service {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn drain(&self, timeout: Duration) -> bool {
-        self.inner.drain(timeout)
+        self.drain_with(timeout, Limit::Hard)
+    }
+
+    /// Like [`Service::drain`], for a timeout that may just be a default. Not public API.
+    #[doc(hidden)]
+    pub fn drain_with(&self, timeout: Duration, limit: Limit) -> bool {
+        self.inner.drain(timeout, limit)
+    }
+
+    /// Whether the service has closed, and so no longer knows any providers. Not public API.
+    #[doc(hidden)]
+    pub fn is_closed(&self) -> bool {
+        self.runtime().is_closed()
     }
 
     /// Accepts a call that another thread is going to make with these options, so that a drain
@@ -467,7 +479,7 @@ impl Drop for Inner {
         let may_wait = self.runtime.node.ensure_running().is_ok() && !sync::thread::panicking();
         // The last handle may belong to a handler, whose call would never end.
         if may_wait && !threads::is_worker() && self.is_busy() {
-            self.drain(DRAIN_TIME);
+            self.drain(DRAIN_TIME, Limit::Soft);
         }
         self.close();
     }
@@ -481,28 +493,28 @@ impl Drain for Inner {
         }
     }
 
-    fn finish(&self, timeout: Duration) {
-        self.drain(timeout);
+    fn finish(&self, timeout: Duration, limit: Limit) {
+        self.drain(timeout, limit);
     }
 }
 
 impl Inner {
-    fn drain(&self, timeout: Duration) -> bool {
+    fn drain(&self, timeout: Duration, limit: Limit) -> bool {
         if self.is_forked() {
             return false;
         }
         self.begin();
         let work = &self.runtime.work;
         if Context::current().is_some_and(|context| context.is_part_of(work)) {
-            return self.wait_while(timeout, || work.calls().incoming > 1);
+            return self.wait_while(timeout, limit, || work.calls().incoming > 1);
         }
-        let is_drained = self.wait_while(timeout, || self.is_busy());
+        let is_drained = self.wait_while(timeout, limit, || self.is_busy());
         self.close();
         is_drained
     }
 
     /// Waits for the calls in progress, and returns whether they have all finished.
-    fn wait_while(&self, timeout: Duration, is_busy: impl Fn() -> bool) -> bool {
+    fn wait_while(&self, timeout: Duration, limit: Limit, is_busy: impl Fn() -> bool) -> bool {
         let runtime = &self.runtime;
         let begun = sync::now();
         let has_callers = read(&runtime.counters.requests) > 0 || self.connections.number() > 0;
@@ -515,11 +527,13 @@ impl Inner {
             if waited >= shortest && !is_busy() {
                 return true;
             }
-            if waited >= timeout {
+            // Calls that were accepted during the drain get the same time as the earlier ones.
+            let is_extended = limit == Limit::Soft && runtime.work.has_only_late_calls();
+            if waited >= timeout.saturating_mul(if is_extended { 2 } else { 1 }) {
                 let Calls { incoming, outgoing } = runtime.work.calls();
                 log::warn!(
                     "{incoming} incoming and {outgoing} outgoing calls or messages were still in \
-                     progress after {timeout:.1?}, and were dropped; raise --leave-timeout for an \
+                     progress after {waited:.1?}, and were dropped; raise --leave-timeout for an \
                      agent, or call `leave` with a longer timeout"
                 );
                 return false;

@@ -159,6 +159,13 @@ impl Runtime {
         self.inboxes.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
+    /// Whether a call without a context may come from one of this worker's handlers. `None` is the
+    /// application that embeds the service.
+    pub(super) fn may_have_handler(&self, worker: Option<u64>) -> bool {
+        let has_calls = |inbox: &Arc<Queue>| inbox.is_read_by(worker) && inbox.len() > 0;
+        worker.is_none() || self.inboxes().iter().any(has_calls)
+    }
+
     pub(super) fn stop_lingering(&self) {
         for group in self.groups.lock().values() {
             group.stop_lingering();

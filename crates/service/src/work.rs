@@ -3,12 +3,15 @@
 //! A draining service only accepts what its earlier calls may depend on. Its work can then only
 //! shrink, however much more it is offered.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use grapevine::support::CALLS_LOG_TARGET;
 
 use crate::lock::Mutex;
+
+/// A drain follows a chain of one-way messages or detached calls for this many steps. A handler that
+/// keeps sending itself messages would otherwise never end.
+const MAX_DETACHED_DEPTH: u8 = 2;
 
 /// How far a service has come in stopping. It never goes back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,8 +34,9 @@ pub(crate) enum Cause {
     Unconfirmed,
     /// It has no context, but comes from an application whose handlers may not pass theirs on.
     PossiblyNested,
-    /// A handler makes it, but it can outlast that handler. A chain of these could go on forever.
-    Detached,
+    /// A handler makes it, but it can outlast that handler. During the drain, `depth` such calls
+    /// have led to this one.
+    Detached { depth: u8 },
     /// A call in progress is waiting for it.
     Nested,
 }
@@ -73,8 +77,6 @@ struct State {
     all: Calls,
     /// The calls that were accepted before the drain.
     early: Calls,
-    /// The number of outgoing calls in each transaction.
-    transactions: HashMap<Arc<str>, usize>,
 }
 
 /// Counts a call as in progress until it is dropped.
@@ -111,6 +113,11 @@ impl Work {
         self.0.lock().all
     }
 
+    /// Whether all the calls from before the drain have ended.
+    pub(crate) fn has_only_late_calls(&self) -> bool {
+        self.0.lock().early.is_empty()
+    }
+
     /// Lets a call begin, if the phase allows it.
     pub(crate) fn admit(self: &Arc<Self>, role: Role, cause: Cause) -> Option<Permit> {
         let mut state = self.0.lock();
@@ -119,32 +126,11 @@ impl Work {
             (Phase::Closed, _) | (_, Cause::New) => false,
             (phase, Cause::Unconfirmed) => phase == Phase::Draining || !state.early.is_empty(),
             (_, Cause::PossiblyNested) => state.early.incoming > 0,
-            (_, Cause::Detached) => !state.early.is_empty(),
+            (_, Cause::Detached { depth }) => depth < MAX_DETACHED_DEPTH,
             (_, Cause::Nested) => true,
         };
         let is_early = state.phase == Phase::Running;
         is_allowed.then(|| self.count(&mut state, role, is_early))
-    }
-
-    /// Runs an outgoing call. Meanwhile, calls in the same transaction count as nested.
-    pub(crate) fn await_transaction<R>(
-        &self,
-        transaction: &Arc<str>,
-        call: impl FnOnce() -> R,
-    ) -> R {
-        *self.0.lock().transactions.entry(transaction.clone()).or_default() += 1;
-        let result = call();
-        let transactions = &mut self.0.lock().transactions;
-        match transactions.get_mut(transaction) {
-            Some(calls @ 2..) => *calls -= 1,
-            _ => drop(transactions.remove(transaction)),
-        }
-        result
-    }
-
-    /// Whether an outgoing call may be waiting for an incoming call in this transaction.
-    pub(crate) fn awaits(&self, transaction: &str) -> bool {
-        self.0.lock().transactions.contains_key(transaction)
     }
 
     fn count(self: &Arc<Self>, state: &mut State, role: Role, is_early: bool) -> Permit {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, after, never};
-use grapevine::support::{DRAIN_TIME, log_lost_writes};
+use grapevine::support::{DRAIN_TIME, Limit, log_lost_writes};
 use grapevine::{Error, Node, SharedKeys};
 use grapevine_embed::settings::Settings;
 use grapevine_service::Service;
@@ -222,13 +222,14 @@ impl Agent {
 
     /// Withdraws all actions, and waits up to `finish_time` for calls in progress.
     pub fn finish_calls(&self) {
-        self.drain(self.finish_time);
+        let limit = if self.leave_timeout.is_some() { Limit::Hard } else { Limit::Soft };
+        self.drain(self.finish_time, limit);
     }
 
     /// Begins to leave, and waits up to `timeout` for calls in progress.
-    pub fn drain(&self, timeout: Duration) {
+    pub fn drain(&self, timeout: Duration, limit: Limit) {
         self.node.begin_leaving();
-        if self.node.ensure_running().is_ok() && !self.service.drain(timeout) {
+        if self.node.ensure_running().is_ok() && !self.service.drain_with(timeout, limit) {
             self.kill_commands();
         }
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 use grapevine::Topic;
-use grapevine::support::hang_up;
+use grapevine::support::{Limit, hang_up};
 use rustix::process::{Pid, getppid};
 use serde_json::value::RawValue;
 
@@ -413,7 +413,7 @@ impl Session {
         let share = self.begin_leaving()?;
         self.owes_leave |= share.is_none();
         self.reply_later("drain", id, share, move |agent| {
-            agent.drain(timeout);
+            agent.drain(timeout, Limit::Hard);
             Ok(Reply::Done {})
         })
     }

@@ -104,7 +104,7 @@ impl Attempt {
         }
         let fields = self.fields()?;
         self.wait_for_join(&fields)?;
-        match runtime.work.await_transaction(&self.metadata.transaction, || call(&fields)) {
+        match call(&fields) {
             // The service was closed during the call, and that caused the error.
             Err(
                 ActError::NotFound { .. }
@@ -234,7 +234,9 @@ impl Attempt {
     /// Returns a member that is draining. It still takes a nested call if it is waiting for the
     /// handler that makes it.
     fn draining_place(&self, fields: &Fields<'_>, tried: &Tried) -> Option<Place> {
-        self.context.as_ref()?;
+        if self.metadata.callers.is_empty() {
+            return None;
+        }
         let is_eligible = |provider: &Arc<Provider>| {
             let is_named = |to: &Name| *to == provider.name || to.as_addr() == provider.peer;
             !tried.has_excluded(provider) && self.to.as_ref().is_none_or(is_named)

@@ -14,7 +14,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::actions::queue::Queue;
 use crate::call::attempt::Attempt;
 use crate::config::LONGEST;
 use crate::context::{Context, Metadata};
@@ -401,7 +400,13 @@ impl<'a> Call<'a> {
             Some(permit) => permit,
             None => admit(runtime, &options, context.as_ref(), mode)?,
         };
-        metadata.must_run = context.is_some() || !permit.is_early();
+        metadata.must_run = context.is_some() || !permit.is_early() || mode.is_for_all();
+        if !permit.is_early() && (options.detached || mode.is_tell()) {
+            metadata.detached_depth = metadata.detached_depth.saturating_add(1);
+        }
+        if options.detached {
+            metadata.callers = Arc::default();
+        }
         let attempt = Attempt {
             runtime: runtime.clone(),
             permit,
@@ -431,15 +436,13 @@ pub(crate) fn admit(
     context: Option<&Context>,
     mode: Mode,
 ) -> Result<Arc<Permit>, ActError> {
-    let cause = || {
-        let has_calls = |inbox: &Arc<Queue>| inbox.is_read_by(options.worker) && inbox.len() > 0;
-        match context {
-            Some(_) if options.detached || mode.is_tell() => Cause::Detached,
-            Some(_) => Cause::Nested,
-            None if options.worker.is_none() => Cause::PossiblyNested,
-            None if runtime.inboxes().iter().any(has_calls) => Cause::PossiblyNested,
-            None => Cause::New,
+    let cause = || match context {
+        Some(context) if options.detached || mode.is_tell() => {
+            Cause::Detached { depth: context.detached_depth() }
         }
+        Some(_) => Cause::Nested,
+        None if runtime.may_have_handler(options.worker) => Cause::PossiblyNested,
+        None => Cause::New,
     };
     // The cause only matters during a drain, and finding it takes the locks of the inboxes.
     let admit = |cause| runtime.work.admit(Role::Caller, cause);

@@ -24,12 +24,12 @@ fn written_requests_are_read_back() {
     let timeout = Duration::from_millis(1_500);
     let passed = vec!["x:1".parse().unwrap()];
     let metadata = Metadata {
-        must_run: false,
         transaction: "000000000001".into(),
         custom: Some(r#"{"user":"anna"}"#.into()),
         pattern_keys: None,
         passed,
         passed_here: Vec::new(),
+        ..Metadata::default()
     };
     let write = |timeout: Duration, act: &str| {
         with_id("abc", &request("other/1/2/3", 7, Some(Mode::Act), timeout, &metadata, act))

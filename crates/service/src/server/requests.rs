@@ -264,8 +264,8 @@ impl<'a> Requests<'a> {
             Vec::from_iter(runtime.actions.find_open(&fields, &metadata.passed, is_open))
         };
         let action = targets.first().ok_or_else(not_found)?.action.clone();
-        let cause = self.cause_of(request, &metadata);
-        metadata.must_run = cause != Cause::New;
+        let cause = self.cause_of(request);
+        metadata.must_run = cause != Cause::New || request.mode.is_for_all();
         let Some(permit) = runtime.work.admit(Role::Provider, cause) else {
             if !request.sync {
                 runtime.counters.refuse("message_dropped", Some(caller.addr), &STOPPING);
@@ -309,8 +309,8 @@ impl<'a> Requests<'a> {
         Ok(())
     }
 
-    fn cause_of(&self, request: &Request<'_>, metadata: &Metadata) -> Cause {
-        if self.runtime.work.awaits(&metadata.transaction) {
+    fn cause_of(&self, request: &Request<'_>) -> Cause {
+        if request.is_awaited_by(&self.runtime.instance) {
             Cause::Nested
         } else if request.sync {
             Cause::New

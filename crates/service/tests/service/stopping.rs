@@ -191,3 +191,62 @@ fn handler_may_make_its_own_node_leave() {
     finds(&caller, "cmd:quit");
     caller.call("cmd:quit").timeout(LONG / 2).send::<Value>().unwrap();
 }
+
+#[test]
+fn batch_in_one_transaction_does_not_count_as_nested() {
+    let _others = with_others();
+    let peer = first(server());
+    let draining = join(&peer, server());
+    let gate = Gate::new(&peer, "step:store");
+    let handle = draining.clone();
+    draining.add("step:item", move |_: Value| Ok(handle.act::<Value>("step:store")?)).unwrap();
+    finds(&draining, "step:store");
+    let mut client = Client::of(&draining);
+    client.send(&request("first/batch", &json!({"step": "item"})));
+    gate.begun();
+    draining.node().begin_leaving();
+    assert_eq!(client.ask(&request("second/batch", &json!({"step": "item"})))["not_run"], true);
+    gate.open();
+    drop(client);
+    assert!(draining.drain(LONG));
+}
+
+#[test]
+fn message_that_outlives_its_sender_can_send_another() {
+    let _others = with_others();
+    let service = first(server());
+    let inbox = service.inbox(8);
+    inbox.add("a:1", None).unwrap();
+    service.call("a:1").tell().unwrap();
+    service.node().begin_leaving();
+    for _ in 0..2 {
+        let call = inbox.recv_timeout(LONG).unwrap();
+        service.call("a:1").context(&call.context).tell().unwrap();
+        inbox.answer(call.context.id(), Ok(call.message));
+        // Gives the call's thread time to end.
+        thread::sleep(ms(50));
+    }
+}
+
+#[test]
+fn queued_calls_stay_if_they_go_to_all_or_may_be_nested() {
+    let _others = with_others();
+    let service = first(server().workers(1));
+    let [outer, inner] = ["step:outer", "step:inner"].map(|it| Gate::new(&service, it));
+    service.call("step:inner").tell().unwrap();
+    thread::scope(|scope| {
+        let to_all = scope.spawn(|| service.call("step:inner").act_all::<Value>());
+        until("one waits", || service.stats().queue == 1);
+        service.call("step:outer").tell().unwrap();
+        let without_context = scope.spawn(|| service.act::<Value>("step:inner"));
+        let mut client = Client::of(&service);
+        client.send(&request("new", &json!({"step": "inner"})));
+        until("three wait", || service.stats().queue == 3);
+        scope.spawn(|| assert!(service.drain(LONG)));
+        assert_eq!(client.line().unwrap()["not_run"], true);
+        inner.open();
+        outer.open();
+        assert!(to_all.join().unwrap().unwrap()[0].result.is_ok());
+        without_context.join().unwrap().unwrap();
+    });
+}

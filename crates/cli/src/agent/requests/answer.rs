@@ -210,7 +210,11 @@ impl Query for Services {
     fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         let own = Some(agent.node.addr());
         let line = |info: ServiceInfo| ServiceLine { is_self: info.peer == own, info };
-        Ok(Reply::Services { services: agent.service.services().into_iter().map(line).collect() })
+        let services = agent.service.services().into_iter().map(line).collect();
+        if agent.service.is_closed() {
+            return Err(grapevine::Error::Stopped.into());
+        }
+        Ok(Reply::Services { services })
     }
 }
 

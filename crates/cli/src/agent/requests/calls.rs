@@ -101,7 +101,9 @@ impl Act {
         }
         if let Some(context) = self.context.take() {
             self.options.for_call = None;
-            return self.send_when_ready(agent, Some(&context));
+            return self
+                .send_when_ready(agent, Some(&context))
+                .map_err(|it| for_handler(agent, it));
         }
         // The service can look up calls that clients answer, but not calls that commands answer.
         let Some(command) = self.options.for_call.and_then(|id| agent.commands.running(id)) else {
@@ -177,6 +179,14 @@ impl Act {
         let in_message = self.message.timeout();
         self.options.timeout.into_iter().chain(in_message).min().unwrap_or(agent.call_timeout)
     }
+}
+
+/// Keeps a handler from waiting for the next agent while this one is waiting for the handler.
+fn for_handler(agent: &Agent, error: ReplyError) -> ReplyError {
+    if error.code == "stopped" && error.not_run && !agent.service.is_closed() {
+        return ReplyError { code: "withdrawn".into(), ..error };
+    }
+    error
 }
 
 /// Reports a call that was given back during a leave as `stopped`, so that its client retries it.
