@@ -9,7 +9,7 @@ use crate::context::{Context, Metadata};
 use crate::error::ActError;
 use crate::lock::Oneshot;
 use crate::net::budget::Reservation;
-use crate::pool::{Admission, Pool, Task};
+use crate::pool::{Admission, Task};
 use crate::runtime::Runtime;
 use crate::seneca::{Mode, Outcome};
 use crate::stats::count;
@@ -58,8 +58,7 @@ impl LocalCall<'_> {
         let pool = target.action.pool.clone();
         let outcome = Oneshot::new();
         let ends_at = if self.mode.is_tell() { sync::now() + MESSAGE_TIME } else { self.deadline };
-        let must_run = self.metadata.must_run || self.may_be_nested(&pool);
-        let mut metadata = Metadata { must_run, ..self.metadata.clone() };
+        let mut metadata = self.metadata.clone();
         if self.mode.is_tell() {
             // Once a message has left the pool's queue, nobody is waiting for it.
             metadata.must_run = true;
@@ -86,19 +85,12 @@ impl LocalCall<'_> {
         };
         let mut task =
             Task::new(self.deadline, self.message.len(), move |admission| job.run(admission));
-        task.must_run = must_run;
+        task.must_run = self.metadata.must_run;
         match self.origin {
             Origin::Handler => pool.run_first(task),
             Origin::Application | Origin::Remote { .. } => pool.run(task),
         }
         Started { outcome, timeout: self.timeout, deadline: self.deadline }
-    }
-
-    /// Whether the handler of another action may be making this call without its context.
-    fn may_be_nested(&self, pool: &Pool) -> bool {
-        matches!(self.origin, Origin::Application)
-            && self.runtime.work.calls().incoming > pool.load()
-            && self.runtime.may_have_handler(self.caller)
     }
 }
 

@@ -86,8 +86,6 @@ struct State {
     waiting_bytes: usize,
     threads: usize,
     idle: usize,
-    /// The number of threads that have a task.
-    running: usize,
     /// The number of threads whose handler is waiting for a call's result.
     blocked: usize,
     /// Whether a thread has been woken or started but isn't running yet. That thread wakes the next
@@ -227,7 +225,6 @@ impl Pool {
                 break;
             }
             if let Some(task) = state.pop() {
-                state.running += 1;
                 self.wake_thread(state);
                 let is_late = sync::now() >= task.deadline;
                 let admission = if is_late { Admission::Expired } else { Admission::Granted };
@@ -236,7 +233,6 @@ impl Pool {
                     log::error!("a handler panicked when it was dropped: {text}");
                 }
                 state = self.state.lock();
-                state.running -= 1;
                 continue;
             }
             if state.closed || state.threads > self.workers + state.blocked {
@@ -257,12 +253,6 @@ impl Pool {
     /// Returns how many calls are waiting for a thread.
     pub(crate) fn waiting(&self) -> usize {
         self.state.lock().waiting.len()
-    }
-
-    /// Returns how many calls are waiting or running.
-    pub(crate) fn load(&self) -> usize {
-        let state = self.state.lock();
-        state.waiting.len() + state.running
     }
 
     /// Gives back the waiting tasks that can run elsewhere.

@@ -229,24 +229,19 @@ fn message_that_outlives_its_sender_can_send_another() {
 }
 
 #[test]
-fn queued_calls_stay_if_they_go_to_all_or_may_be_nested() {
+fn queued_call_to_all_stays_while_others_are_given_back() {
     let _others = with_others();
     let service = first(server().workers(1));
-    let [outer, inner] = ["step:outer", "step:inner"].map(|it| Gate::new(&service, it));
-    service.call("step:inner").tell().unwrap();
+    let gates = ["a:1", "b:1"].map(|pattern| Gate::new(&service, pattern));
+    service.call("a:1").tell().unwrap();
+    service.call("b:1").tell().unwrap();
     thread::scope(|scope| {
-        let to_all = scope.spawn(|| service.call("step:inner").act_all::<Value>());
-        until("one waits", || service.stats().queue == 1);
-        service.call("step:outer").tell().unwrap();
-        let without_context = scope.spawn(|| service.act::<Value>("step:inner"));
-        let mut client = Client::of(&service);
-        client.send(&request("new", &json!({"step": "inner"})));
-        until("three wait", || service.stats().queue == 3);
+        let to_all = scope.spawn(|| service.call("a:1").act_all::<Value>());
+        let ordinary = scope.spawn(|| service.act::<Value>("a:1"));
+        until("they wait", || service.stats().queue == 2);
         scope.spawn(|| assert!(service.drain(LONG)));
-        assert_eq!(client.line().unwrap()["not_run"], true);
-        inner.open();
-        outer.open();
+        assert_eq!(ordinary.join().unwrap(), Err(ActError::Stopped));
+        drop(gates);
         assert!(to_all.join().unwrap().unwrap()[0].result.is_ok());
-        without_context.join().unwrap().unwrap();
     });
 }
