@@ -19,7 +19,7 @@ pub trait Intruder: Send {
     /// Called at the time that [`Intruder::next`] returned.
     fn act(&mut self, now: Instant, outbox: &mut Outbox);
 
-    /// Returns the time of the next action; [`Instant::MAX`] for never.
+    /// Returns the time of the next action; `Instant::MAX` for never.
     fn next(&self) -> Instant;
 }
 
