@@ -145,9 +145,8 @@ fn key_follows_the_check() {
     let check = "echo $$ >> checks; [ ! -e hangs ] || exec sleep 60; [ -e healthy ]";
     let times = ["--check-interval", "20ms", "--check-timeout", "300ms"];
     let mut events = host.connect();
-    // Otherwise, the agent's `ready` event could arrive in between.
-    events.done(json!({"do": "wait_joined"}));
     events.done(json!({"do": "events"}));
+    events.event(json!({"event": "ready"}));
     let announcer = host.start(&[&["announce", "k", "v", "--check", check], &times[..]].concat());
     says(&announcer, "the check failed");
     events.done(json!({"do": "health"}));
