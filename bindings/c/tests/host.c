@@ -155,7 +155,8 @@ static void closing_leaves_the_cluster(void) {
 static void *reads(void *unused) {
     for (gv_entry **found; (found = gv_find(node, ""));)
         gv_free(found);
-    CHECK(fails_with("closed"));
+    /* The handle stays valid until the node has left, because handlers need it. */
+    CHECK(strcmp(gv_error_code(), "stopped") == 0 || fails_with("closed"));
     for (gv_event *event; (event = gv_next_event(events, -1));)
         gv_free(event);
     return unused;
