@@ -316,3 +316,14 @@ test('a spawned agent outlasts a SIGTERM to the whole process group', async (t) 
   assert.deepEqual(await closed, [0, null])
   assert.deepEqual(lines, ['ready', 'set'])
 })
+
+test("an error's class can declare that the handler has not run", async (t) => {
+  class Busy extends Error {
+    get notRun() {
+      return true
+    }
+  }
+  const node = await start(t)
+  await node.serve('cmd:work', () => Promise.reject(new Busy('busy')))
+  await assert.rejects(node.act('cmd:work'), { notRun: true })
+})

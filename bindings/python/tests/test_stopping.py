@@ -106,6 +106,29 @@ def test_queued_calls_fail_over_when_the_agent_stops(agent, other, gate):
         assert running.result() == ["done"]
 
 
+@pytest.mark.parametrize("stopping", ["agent", "application"])
+def test_handler_keeps_its_queued_calls_without_a_context(agent, other, gate, stopping):
+    def whole(_call):
+        return list(ThreadPoolExecutor(2).map(node.act, ["cmd:slow"] * 2))
+
+    agent.crash()
+    agent.start("--leave-timeout=1m")
+    with grapevine.attach(agent.control, LONG) as node:
+        node.serve("cmd:slow", gate.wait, threads=1)
+        node.serve("cmd:whole", whole)
+        assert other.wait_for("cmd:whole", LONG)
+        running = other.act_soon("cmd:whole")
+        assert gate.entered.wait(LONG)
+        queued = other.act_soon("cmd:slow")
+        until(lambda: sum(calls._waiting() for calls in node._offers()) == 4)
+        stop = agent.process.terminate if stopping == "agent" else lambda: node.leave(LONG)
+        stopped = ThreadPoolExecutor().submit(stop)
+        assert refusal(queued.result) == "withdrawn"
+        gate.opened.set()
+        assert running.result() == [["done"]] * 2
+        stopped.result()
+
+
 def test_leave_waits_for_writes_that_the_agent_has(agent):
     async def main():
         async with grapevine.attach(agent.control, LONG) as node:

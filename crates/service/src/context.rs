@@ -10,7 +10,7 @@ use crate::message::Message;
 use crate::pattern::Pattern;
 use crate::pool::Pool;
 use crate::sync::{self, AtomicU64, Ordering};
-use crate::work::{Phase, Work};
+use crate::work::{Need, Work};
 
 /// Starts at a random number, so that call IDs are unlikely to collide between processes.
 static LAST_ID: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(sync::unpredictable() >> 12));
@@ -35,9 +35,8 @@ pub(super) struct Metadata {
     pub(super) passed_here: Vec<Pattern>,
     /// The keys of the message that came from the caller's pattern, if the others are data.
     pub(super) pattern_keys: Option<Arc<[String]>>,
-    /// Whether the call has to run even if the service is stopping, because a call in progress
-    /// depends on it, or because nobody could send it elsewhere. This never goes on the wire.
-    pub(super) must_run: bool,
+    /// This never goes on the wire.
+    pub(super) need: Need,
     /// The IDs of the other services that are waiting for this call, directly or through further
     /// calls, separated by spaces.
     pub(super) callers: Arc<str>,
@@ -117,7 +116,7 @@ impl Context {
     /// waiting in a queue. Not public API.
     #[doc(hidden)]
     pub fn should_fail_over(&self) -> bool {
-        !self.inner.metadata.must_run && self.inner.work.phase() >= Phase::Finishing
+        self.inner.metadata.need < self.inner.work.required_need()
     }
 
     pub(super) fn new(
@@ -158,7 +157,7 @@ impl Context {
     }
 
     pub(super) fn must_run(&self) -> bool {
-        self.inner.metadata.must_run
+        self.inner.metadata.need == Need::Certain
     }
 
     pub(super) fn detached_depth(&self) -> u8 {

@@ -551,7 +551,7 @@ impl Inner {
         }
         for pool in runtime.pools.all() {
             pool.remove_expired();
-            pool.fail_over();
+            pool.fail_over(runtime.work.required_need());
         }
         for inbox in runtime.inboxes() {
             inbox.fail_over();

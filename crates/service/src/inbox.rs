@@ -202,11 +202,12 @@ impl Inbox {
         self.queue.len()
     }
 
-    /// Waits until there is something to receive. Returns `false` instead once the service is
-    /// stopping, and queued calls should fail over. Not public API.
+    /// Waits until there is something to receive, or until a stopping service recalls calls that
+    /// were received. Returns their IDs; they should fail over unless they have started. Not public
+    /// API.
     #[doc(hidden)]
-    pub fn wait_unless_finishing(&self) -> bool {
-        self.queue.wait_unless_finishing()
+    pub fn wait_for_recalls(&self) -> Vec<u64> {
+        self.queue.wait_for_recalls()
     }
 
     /// Waits until the calls for `pattern`, or all calls, are answered, and returns how many are

@@ -14,7 +14,7 @@ use crate::runtime::Runtime;
 use crate::seneca::{Mode, Outcome};
 use crate::stats::count;
 use crate::sync;
-use crate::work::Permit;
+use crate::work::{Need, Permit};
 
 /// How long a one-way message may run once it is accepted. Its sender isn't waiting, so this only
 /// keeps a hung handler from holding its slot forever.
@@ -61,7 +61,7 @@ impl LocalCall<'_> {
         let mut metadata = self.metadata.clone();
         if self.mode.is_tell() {
             // Once a message has left the pool's queue, nobody is waiting for it.
-            metadata.must_run = true;
+            metadata.need = Need::Certain;
             metadata.callers = Arc::default();
         }
         let job = Job {
@@ -85,7 +85,7 @@ impl LocalCall<'_> {
         };
         let mut task =
             Task::new(self.deadline, self.message.len(), move |admission| job.run(admission));
-        task.must_run = self.metadata.must_run;
+        task.need = self.metadata.need;
         match self.origin {
             Origin::Handler => pool.run_first(task),
             Origin::Application | Origin::Remote { .. } => pool.run(task),

@@ -9,6 +9,7 @@ use crate::config::ServiceConfig;
 use crate::lock::{Condvar, Mutex, MutexGuard};
 use crate::sync;
 use crate::threads;
+use crate::work::Need;
 
 /// An idle thread exits after this long.
 const IDLE_TIME: Duration = Duration::from_secs(10);
@@ -31,8 +32,7 @@ pub(crate) struct Task {
     deadline: Instant,
     /// The size of its message.
     bytes: usize,
-    /// Whether it stays in the queue when the service stops.
-    pub(crate) must_run: bool,
+    pub(crate) need: Need,
     work: Box<dyn FnOnce(Admission) + Send>,
 }
 
@@ -42,7 +42,7 @@ impl Task {
         bytes: usize,
         work: impl FnOnce(Admission) + Send + 'static,
     ) -> Task {
-        Task { deadline, bytes, must_run: false, work: Box::new(work) }
+        Task { deadline, bytes, need: Need::None, work: Box::new(work) }
     }
 
     fn run(self, admission: Admission) {
@@ -255,10 +255,15 @@ impl Pool {
         self.state.lock().waiting.len()
     }
 
-    /// Gives back the waiting tasks that can run elsewhere.
-    pub(crate) fn fail_over(&self) {
+    pub(crate) fn is_busy(&self) -> bool {
+        self.state.lock().busy() > 0
+    }
+
+    /// Gives back the waiting tasks that are needed less than `required`.
+    pub(crate) fn fail_over(&self, required: Need) {
         let mut state = self.state.lock();
-        let (kept, withdrawn) = state.take_all().into_iter().partition(|task| task.must_run);
+        let (kept, withdrawn) =
+            state.take_all().into_iter().partition(|task| task.need >= required);
         state.waiting = kept;
         state.waiting_bytes = state.waiting.iter().map(|task| task.bytes).sum();
         drop(state);

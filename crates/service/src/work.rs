@@ -41,6 +41,18 @@ pub(crate) enum Cause {
     Nested,
 }
 
+/// Whether a queued call has to run here although the service is stopping.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Need {
+    /// It can fail over.
+    #[default]
+    None,
+    /// A handler from before the drain may be waiting for it.
+    Possible,
+    /// A call in progress depends on it, or nobody could send it elsewhere.
+    Certain,
+}
+
 /// Which end of a call this service is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -116,6 +128,18 @@ impl Work {
     /// Whether all the calls from before the drain have ended.
     pub(crate) fn has_only_late_calls(&self) -> bool {
         self.0.lock().early.is_empty()
+    }
+
+    /// The least need that still keeps a call in its queue.
+    pub(crate) fn required_need(&self) -> Need {
+        let state = self.0.lock();
+        if state.phase < Phase::Finishing {
+            Need::None
+        } else if state.early.incoming > 0 {
+            Need::Possible
+        } else {
+            Need::Certain
+        }
     }
 
     /// Lets a call begin, if the phase allows it.

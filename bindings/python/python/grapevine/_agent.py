@@ -411,10 +411,11 @@ class CallFeed(Feed):
         return [call for call in self._unanswered.copy() if call.deadline > now and not self._ended]
 
     def fail_over(self) -> None:
-        """Gives back the unread calls that can run elsewhere."""
-        with self._changed:
-            self._failing_over = {call for call in self.unanswered() if not call.must_run}
-            self._give_back(self._take_unread(self.should_fail_over))
+        """Gives back the unread calls that no handler may be waiting for."""
+        calls = [call for call in self.unanswered() if not call.must_run]
+        if self._agent.has_early_calls():
+            calls = [call for call in calls if call.is_early]
+        self._recall(calls)
 
     def should_fail_over(self, call: Ticket) -> bool:
         return call in self._failing_over
@@ -429,6 +430,11 @@ class CallFeed(Feed):
 
     def _confirm_withdrawal(self, _reply: Any) -> None:
         self._is_withdrawal_confirmed = True
+
+    def _recall(self, calls: Iterable[Ticket]) -> None:
+        with self._changed:
+            self._failing_over = self._failing_over.union(calls).intersection(self.unanswered())
+            self._give_back(self._take_unread(self.should_fail_over))
 
     def _give_back(self, calls: Iterable[Ticket]) -> None:
         text = "the application has withdrawn this pattern; the action was not run"
@@ -446,7 +452,8 @@ class CallFeed(Feed):
 
     def _receive(self, event: Any, connection: Connection) -> None:
         if event["event"] == "finishing":
-            self.fail_over()
+            calls = [call for call in self.unanswered() if call.connection is connection]
+            self._recall(call for call in calls if call.number in event["calls"])
         if event["event"] != "call":
             return
         deadline = event["deadline_ms"] / 1000
@@ -704,6 +711,9 @@ class Agent:
     def calls_under_way(self) -> list[CallRequest]:
         return [request for request in self._requests() if isinstance(request, CallRequest)]
 
+    def has_early_calls(self) -> bool:
+        return any(call.is_early for feed in self._offers() for call in feed.unanswered())
+
     def enter(self, phase: Phase) -> None:
         notice_fork()
         with self._starting:
@@ -774,7 +784,7 @@ class Agent:
         """Whether a handler may depend on a call, even if it hasn't passed on its context."""
         if parent and not options.get("detached"):
             return True
-        return any(call.is_early for feed in self._offers() for call in feed.unanswered())
+        return self.has_early_calls()
 
     def _offers(self) -> list[CallFeed]:
         return [feed for reference in self.offers.valuerefs() if (feed := reference())]

@@ -18,7 +18,16 @@ from typing import TYPE_CHECKING, Any, Callable, NoReturn, TypeVar, Union
 from . import _agent, _forks, _native
 from ._options import CallOptions, SendOptions, Settings
 from ._order import Order
-from ._serving import DRAIN_STEP, Call, Calls, current_call, drain, warn_if_blocking, warn_if_cut_off
+from ._serving import (
+    DRAIN_STEP,
+    QUEUE_STEP,
+    Call,
+    Calls,
+    current_call,
+    drain,
+    warn_if_blocking,
+    warn_if_cut_off,
+)
 from ._sharing import SharedKeys, Topic
 from ._streams import Events, Pending, Waitable, Watch
 from ._types import Answer, Entry, Error, Member, Service
@@ -522,10 +531,12 @@ class Node:
         try:
             self._member.enter(_agent.Phase.DRAINING)
             offers = self._offers()
-            if (yield from drain(offers, min(_agent.STARTING_TIME, timeout / 4))):
+            unanswered = yield from drain(offers, min(_agent.STARTING_TIME, timeout / 4))
+            while unanswered and time.monotonic() < end:
                 for calls in offers:
                     calls._source.fail_over()
-                warn_if_cut_off((yield from drain(offers, end - time.monotonic())), timeout)
+                unanswered = yield from drain(offers, min(QUEUE_STEP, end - time.monotonic()))
+            warn_if_cut_off(unanswered, timeout)
             for phase in _agent.Phase.DRAINING, _agent.Phase.HANDING_OVER:
                 self._member.enter(phase)
                 while self._member.is_busy() and time.monotonic() < end:

@@ -246,8 +246,10 @@ pub enum EventLine {
     Started(Started),
     /// A call for a client that serves its pattern.
     Call(IncomingCall),
-    /// The agent is stopping, so the client should give back the calls that it hasn't started.
-    Finishing,
+    /// The agent is stopping, so the client should give back these calls unless they have started.
+    Finishing {
+        calls: Vec<u64>,
+    },
     /// The agent is exiting, and the requests that it hasn't answered have had no effect.
     Goodbye,
     /// The number of node and service events that a slow reader missed.
@@ -278,7 +280,7 @@ impl EventLine {
         match self {
             EventLine::Started(_) => "started",
             EventLine::Call(_) => "call",
-            EventLine::Finishing => "finishing",
+            EventLine::Finishing { .. } => "finishing",
             EventLine::Goodbye => "goodbye",
             EventLine::Node(event) => event.kind().as_str(),
             EventLine::Service(ServiceEvent::Offered(_)) => offered,

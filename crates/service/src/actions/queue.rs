@@ -99,7 +99,8 @@ struct Calls {
     /// The number of threads in `wait_until_answered`.
     draining: usize,
     is_closed: bool,
-    has_failed_over: bool,
+    /// The calls that were read before they were due to fail over, until the reader is told.
+    recalls: Vec<u64>,
     /// Whether all patterns have been withdrawn. Calls that were already on their way are then
     /// refused, unless they come from the inbox's own worker.
     is_withdrawn: bool,
@@ -110,6 +111,7 @@ struct Calls {
 struct Waiting {
     context: Context,
     answer: Sender<Answer>,
+    is_recalled: bool,
 }
 
 impl Queue {
@@ -210,7 +212,8 @@ impl Queue {
         let message = RawValue::from_string(delivery.message.to_owned())?;
         let mut calls = self.wait_for_room(delivery, if_full)?;
         calls.unread.push_back(IncomingCall { message, context: context.clone() });
-        calls.waiting.insert(context.id(), Waiting { context: context.clone(), answer });
+        let waiting = Waiting { context: context.clone(), answer, is_recalled: false };
+        calls.waiting.insert(context.id(), waiting);
         self.signal(&calls);
         drop(calls);
         self.changed.notify_one();
@@ -269,12 +272,12 @@ impl Queue {
         }
     }
 
-    pub(crate) fn wait_unless_finishing(&self) -> bool {
+    pub(crate) fn wait_for_recalls(&self) -> Vec<u64> {
         let mut calls = self.calls.lock();
-        while calls.unread.is_empty() && !calls.is_closed && !calls.has_failed_over {
+        while calls.unread.is_empty() && !calls.is_closed && calls.recalls.is_empty() {
             calls = self.changed.wait_for(calls, Duration::MAX).guard;
         }
-        !calls.has_failed_over
+        std::mem::take(&mut calls.recalls)
     }
 
     pub(crate) fn context(&self, id: u64) -> Option<Context> {
@@ -290,16 +293,23 @@ impl Queue {
         call.answer.try_send(answer).is_ok()
     }
 
-    /// Gives back the unread calls that [can run elsewhere](Context::should_fail_over).
+    /// Gives back the calls that [should fail over](Context::should_fail_over), or recalls them if
+    /// they have been read.
     pub(crate) fn fail_over(&self) {
         let mut calls = self.calls.lock();
-        calls.has_failed_over = true;
-        self.changed.notify_all();
         for call in std::mem::take(&mut calls.unread) {
             if !call.context.should_fail_over() {
                 calls.unread.push_back(call);
             } else if let Some(waiting) = calls.waiting.remove(&call.context.id()) {
                 let _ = waiting.answer.try_send(Err(gone_before()));
+            }
+        }
+        let Calls { waiting, recalls, .. } = &mut *calls;
+        for (id, call) in waiting {
+            if !call.is_recalled && call.context.should_fail_over() {
+                call.is_recalled = true;
+                recalls.push(*id);
+                self.changed.notify_all();
             }
         }
         self.signal(&calls);

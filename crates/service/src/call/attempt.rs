@@ -26,7 +26,7 @@ use crate::seneca::json::Fields;
 use crate::seneca::{self, Mode, Outcome, WireError};
 use crate::stats::count;
 use crate::sync;
-use crate::work::{Permit, Phase};
+use crate::work::{Cause, Need, Permit, Phase, Role};
 
 /// How many times a call is retried over a new connection to the same provider.
 const RECONNECTIONS: usize = 16;
@@ -90,8 +90,34 @@ pub(super) struct Tried {
 }
 
 impl Attempt {
-    pub(crate) fn make(&self) -> Outcome {
+    pub(crate) fn make(mut self) -> Outcome {
+        let outcome = self.within_service(|fields| self.try_all(fields));
+        let Some(permit) = outcome.as_ref().err().and_then(|error| self.readmit(error)) else {
+            return outcome;
+        };
+        self.permit = Arc::new(permit);
+        self.metadata.need = Need::Possible;
         self.within_service(|fields| self.try_all(fields))
+    }
+
+    /// Lets a call queue again if a stop gave it back and nobody else took it, because the handler
+    /// of another action may be waiting for it without having passed on its context.
+    fn readmit(&self, error: &ActError) -> Option<Permit> {
+        let runtime = &self.runtime;
+        // A worker can also stop while the service keeps running.
+        let is_given_back =
+            *error == ActError::Stopped || (error.is_withdrawn() && self.caller.is_some());
+        if !is_given_back || self.metadata.need != Need::None {
+            return None;
+        }
+        let action = self.own_action(&self.fields().ok()?)?.action;
+        let mut other_pools = runtime.pools.all();
+        other_pools.retain(|pool| !Arc::ptr_eq(pool, &action.pool));
+        if !other_pools.iter().any(|pool| pool.is_busy()) || !runtime.may_have_handler(self.caller)
+        {
+            return None;
+        }
+        runtime.work.admit(Role::Caller, Cause::PossiblyNested)
     }
 
     pub(super) fn within_service<R>(

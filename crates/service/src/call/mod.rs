@@ -24,7 +24,7 @@ use crate::runtime::Runtime;
 use crate::seneca::{Mode, json, random_name};
 use crate::stats::count;
 use crate::sync;
-use crate::work::{Cause, Permit, Role};
+use crate::work::{Cause, Need, Permit, Role};
 
 pub use all::Answer;
 
@@ -292,7 +292,7 @@ impl<'a> Call<'a> {
     pub fn send<R: DeserializeOwned>(self) -> Result<R, ActError> {
         let runtime = self.runtime;
         let begun = sync::now();
-        let outcome = self.prepare(Mode::Act, begun).and_then(|attempt| attempt.make());
+        let outcome = self.prepare(Mode::Act, begun).and_then(Attempt::make);
         let result = outcome.and_then(|result| decode(&result));
         runtime.counters.call_time.add(sync::now() - begun);
         count(&runtime.counters.calls);
@@ -400,7 +400,11 @@ impl<'a> Call<'a> {
             Some(permit) => permit,
             None => admit(runtime, &options, context.as_ref(), mode)?,
         };
-        metadata.must_run = context.is_some() || !permit.is_early() || mode.is_for_all();
+        if context.is_some() || mode.is_for_all() {
+            metadata.need = Need::Certain;
+        } else if !permit.is_early() {
+            metadata.need = Need::Possible;
+        }
         if !permit.is_early() && (options.detached || mode.is_tell()) {
             metadata.detached_depth = metadata.detached_depth.saturating_add(1);
         }

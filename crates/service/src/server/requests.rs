@@ -25,7 +25,7 @@ use crate::server::ServerKind;
 use crate::server::caller::{Caller, Stage};
 use crate::stats::count;
 use crate::sync;
-use crate::work::{Cause, Permit, Role};
+use crate::work::{Cause, Need, Permit, Role};
 
 /// How long an outdated connection stays open after its caller has been asked to reconnect.
 const LEAVING_TIME: Duration = Duration::from_secs(5);
@@ -265,7 +265,9 @@ impl<'a> Requests<'a> {
         };
         let action = targets.first().ok_or_else(not_found)?.action.clone();
         let cause = self.cause_of(request);
-        metadata.must_run = cause != Cause::New || request.mode.is_for_all();
+        if cause != Cause::New || request.mode.is_for_all() {
+            metadata.need = Need::Certain;
+        }
         let Some(permit) = runtime.work.admit(Role::Provider, cause) else {
             if !request.sync {
                 runtime.counters.refuse("message_dropped", Some(caller.addr), &STOPPING);
@@ -302,9 +304,9 @@ impl<'a> Requests<'a> {
             permit,
             reservation,
         };
-        let must_run = job.metadata.must_run;
+        let need = job.metadata.need;
         let mut task = Task::new(deadline, bytes, move |admission| job.run(admission));
-        task.must_run = must_run;
+        task.need = need;
         pool.run(task);
         Ok(())
     }

@@ -232,16 +232,56 @@ fn message_that_outlives_its_sender_can_send_another() {
 fn queued_call_to_all_stays_while_others_are_given_back() {
     let _others = with_others();
     let service = first(server().workers(1));
-    let gates = ["a:1", "b:1"].map(|pattern| Gate::new(&service, pattern));
+    let gate = Gate::new(&service, "a:1");
     service.call("a:1").tell().unwrap();
-    service.call("b:1").tell().unwrap();
     thread::scope(|scope| {
         let to_all = scope.spawn(|| service.call("a:1").act_all::<Value>());
         let ordinary = scope.spawn(|| service.act::<Value>("a:1"));
         until("they wait", || service.stats().queue == 2);
         scope.spawn(|| assert!(service.drain(LONG)));
         assert_eq!(ordinary.join().unwrap(), Err(ActError::Stopped));
-        drop(gates);
+        drop(gate);
         assert!(to_all.join().unwrap().unwrap()[0].result.is_ok());
     });
+}
+
+#[test]
+fn calls_without_a_context_stay_queued_until_the_earlier_handlers_end() {
+    let _others = with_others();
+    let service = first(server().workers(1));
+    let [outer, inner] = ["step:outer", "step:inner"].map(|it| Gate::new(&service, it));
+    service.call("step:outer").tell().unwrap();
+    service.call("step:inner").tell().unwrap();
+    inner.begun();
+    thread::scope(|scope| {
+        let calls = [(); 2].map(|()| scope.spawn(|| service.act::<Value>("step:inner")));
+        let mut client = Client::of(&service);
+        client.send(&request("new", &json!({"step": "inner"})));
+        until("three wait", || service.stats().queue == 3);
+        scope.spawn(|| assert!(service.drain(LONG)));
+        assert_eq!(client.line().unwrap()["not_run"], true);
+        until("two wait", || service.stats().queue == 2);
+        inner.let_one_end();
+        inner.begun();
+        outer.open();
+        until("none waits", || service.stats().queue == 0);
+        inner.open();
+        let errors: Vec<_> = calls.into_iter().filter_map(|it| it.join().unwrap().err()).collect();
+        assert_eq!(errors, [ActError::Stopped]);
+    });
+}
+
+#[test]
+fn default_timeout_allows_for_a_call_that_began_during_the_drain() {
+    let _others = with_others();
+    let service = first(server());
+    let [early, late] = ["step:early", "step:late"].map(|it| Gate::new(&service, it));
+    service.call("step:early").tell().unwrap();
+    service.node().begin_leaving();
+    service.call("step:late").tell().unwrap();
+    early.open();
+    let begun = Instant::now();
+    assert!(!service.drain_with(ms(1000), grapevine::support::Limit::Soft));
+    assert!(begun.elapsed() >= ms(2000));
+    late.open();
 }

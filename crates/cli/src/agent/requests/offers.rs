@@ -215,17 +215,15 @@ fn write_calls(inbox: &Inbox, writer: &Writer) {
             inbox.close();
         }
     };
-    while inbox.wait_unless_finishing() {
+    loop {
+        let calls = inbox.wait_for_recalls();
+        if !calls.is_empty() {
+            write(EventLine::Finishing { calls });
+        }
         match inbox.recv_timeout(Duration::ZERO) {
             Ok(call) => write(EventLine::Call(call)),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
-    }
-    if inbox.waiting() > 0 {
-        write(EventLine::Finishing);
-    }
-    while let Ok(call) = inbox.recv_timeout(Duration::MAX) {
-        write(EventLine::Call(call));
     }
 }

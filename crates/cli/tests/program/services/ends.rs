@@ -247,12 +247,14 @@ fn stopping_agent_tells_its_clients_what_to_give_back_and_to_repeat() {
     send(&mut caller, 1, act("a:1"));
     let (number, _) = next_call(&mut worker);
     send(&mut operator, 1, json!({"do": "drain", "timeout_ms": 60_000}));
-    worker.event(json!({"event": "finishing"}));
+    worker.event(json!({"event": "finishing", "calls": [number]}));
     let error = json!({"code": "withdrawn", "message": "not started", "not_run": true});
     worker.done(json!({"do": "reply", "call": number, "error": error}));
     refusal("stopped", &caller.reply());
     assert_eq!(operator.reply()["ok"], true);
     assert_eq!(operator.done(json!({"do": "health"}))["health"], "leaving");
+    send(&mut operator, 2, json!({"do": "services"}));
+    refusal("stopped", &operator.reply());
     operator.done(json!({"do": "leave"}));
     assert_eq!(caller.rest(), [json!({"event": "goodbye"})]);
 }
