@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use grapevine::{Error, Extension, Node};
 
-use crate::actions::Actions;
 use crate::actions::group::Group;
 use crate::actions::queue::Queue;
+use crate::actions::{Actions, Target};
 use crate::answers::Answers;
 use crate::client::directory::Directory;
 use crate::config::ServiceConfig;
@@ -164,6 +164,17 @@ impl Runtime {
     pub(super) fn may_have_handler(&self, worker: Option<u64>) -> bool {
         let has_calls = |inbox: &Arc<Queue>| inbox.is_read_by(worker) && inbox.len() > 0;
         worker.is_none() || self.inboxes().iter().any(has_calls)
+    }
+
+    /// Whether this worker, or else the application, is handling a call to another action.
+    pub(super) fn has_other_handler(&self, worker: Option<u64>, target: &Target) -> bool {
+        if worker.is_none() {
+            let pools = self.pools.all();
+            return pools.iter().any(|it| !Arc::ptr_eq(it, &target.action.pool) && it.is_busy());
+        }
+        self.inboxes()
+            .iter()
+            .any(|it| it.is_read_by(worker) && it.has_calls_except(&target.pattern))
     }
 
     pub(super) fn stop_lingering(&self) {

@@ -34,8 +34,8 @@ pub(crate) enum Cause {
     Unconfirmed,
     /// It has no context, but comes from an application whose handlers may not pass theirs on.
     PossiblyNested,
-    /// A handler makes it, but it can outlast that handler. During the drain, `depth` such calls
-    /// have led to this one.
+    /// A handler makes it, but it can outlast that handler. Since [`Phase::Finishing`], `depth`
+    /// such calls have led to this one.
     Detached { depth: u8 },
     /// A call in progress is waiting for it.
     Nested,
@@ -47,7 +47,7 @@ pub(crate) enum Need {
     /// It can fail over.
     #[default]
     None,
-    /// A handler from before the drain may be waiting for it.
+    /// A handler from before [`Phase::Finishing`] may be waiting for it.
     Possible,
     /// A call in progress depends on it, or nobody could send it elsewhere.
     Certain,
@@ -87,7 +87,7 @@ pub(crate) struct Work(Mutex<State>);
 struct State {
     phase: Phase,
     all: Calls,
-    /// The calls that were accepted before the drain.
+    /// The calls that were accepted while queued ones could still start.
     early: Calls,
 }
 
@@ -125,7 +125,7 @@ impl Work {
         self.0.lock().all
     }
 
-    /// Whether all the calls from before the drain have ended.
+    /// Whether all the calls from before [`Phase::Finishing`] have ended.
     pub(crate) fn has_only_late_calls(&self) -> bool {
         self.0.lock().early.is_empty()
     }
@@ -153,7 +153,7 @@ impl Work {
             (_, Cause::Detached { depth }) => depth < MAX_DETACHED_DEPTH,
             (_, Cause::Nested) => true,
         };
-        let is_early = state.phase == Phase::Running;
+        let is_early = state.phase < Phase::Finishing;
         is_allowed.then(|| self.count(&mut state, role, is_early))
     }
 
@@ -167,7 +167,7 @@ impl Work {
 }
 
 impl Permit {
-    /// Whether the call was accepted before the drain.
+    /// Whether the call was accepted before [`Phase::Finishing`].
     pub(crate) fn is_early(&self) -> bool {
         self.is_early
     }

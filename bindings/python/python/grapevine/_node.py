@@ -527,7 +527,8 @@ class Node:
         if isinstance(self._member, _native.Member):
             yield self._member.leave(left, is_default=is_default)
             return
-        end = time.monotonic() + timeout
+        begun = time.monotonic()
+        end = begun + timeout
         try:
             self._member.enter(_agent.Phase.DRAINING)
             offers = self._offers()
@@ -535,8 +536,11 @@ class Node:
             while unanswered and time.monotonic() < end:
                 for calls in offers:
                     calls._source.fail_over()
+                if is_default and not self._member.has_early_calls():
+                    # Calls that began during the drain get the same time as the earlier ones.
+                    end = begun + 2 * timeout
                 unanswered = yield from drain(offers, min(QUEUE_STEP, end - time.monotonic()))
-            warn_if_cut_off(unanswered, timeout)
+            warn_if_cut_off(unanswered, end - begun)
             for phase in _agent.Phase.DRAINING, _agent.Phase.HANDING_OVER:
                 self._member.enter(phase)
                 while self._member.is_busy() and time.monotonic() < end:

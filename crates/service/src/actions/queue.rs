@@ -140,6 +140,10 @@ impl Queue {
         self.calls.lock().waiting.len()
     }
 
+    pub(crate) fn has_calls_except(&self, pattern: &Pattern) -> bool {
+        self.calls.lock().waiting.values().any(|call| call.context.pattern() != pattern)
+    }
+
     /// Waits until the calls for one pattern, or all calls, are answered. Returns how many are left.
     pub(crate) fn wait_until_answered(
         &self,

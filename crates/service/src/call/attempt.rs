@@ -110,11 +110,8 @@ impl Attempt {
         if !is_given_back || self.metadata.need != Need::None {
             return None;
         }
-        let action = self.own_action(&self.fields().ok()?)?.action;
-        let mut other_pools = runtime.pools.all();
-        other_pools.retain(|pool| !Arc::ptr_eq(pool, &action.pool));
-        if !other_pools.iter().any(|pool| pool.is_busy()) || !runtime.may_have_handler(self.caller)
-        {
+        let target = self.own_action(&self.fields().ok()?)?;
+        if !runtime.has_other_handler(self.caller, &target) {
             return None;
         }
         runtime.work.admit(Role::Caller, Cause::PossiblyNested)

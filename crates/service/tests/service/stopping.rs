@@ -272,16 +272,41 @@ fn calls_without_a_context_stay_queued_until_the_earlier_handlers_end() {
 }
 
 #[test]
-fn default_timeout_allows_for_a_call_that_began_during_the_drain() {
+fn handler_that_starts_early_in_a_drain_can_call_without_a_context() {
     let _others = with_others();
     let service = first(server());
+    let [before, during] = ["step:before", "step:during"].map(|it| Gate::new(&service, it));
+    add_work(&service, "step:inner");
+    thread::scope(|scope| {
+        let earlier = scope.spawn(|| service.act::<Value>("step:before"));
+        before.begun();
+        service.node().begin_leaving();
+        service.call("step:during").tell().unwrap();
+        before.open();
+        earlier.join().unwrap().unwrap();
+    });
+    for _ in 0..2 {
+        service.act::<Value>("step:inner").unwrap();
+    }
+    during.open();
+}
+
+#[test]
+fn default_timeout_allows_for_a_call_that_began_during_the_drain() {
+    let _others = with_others();
+    let service = first(server().workers(1));
     let [early, late] = ["step:early", "step:late"].map(|it| Gate::new(&service, it));
     service.call("step:early").tell().unwrap();
-    service.node().begin_leaving();
-    service.call("step:late").tell().unwrap();
-    early.open();
-    let begun = Instant::now();
-    assert!(!service.drain_with(ms(1000), grapevine::support::Limit::Soft));
-    assert!(begun.elapsed() >= ms(2000));
+    thread::scope(|scope| {
+        let queued = scope.spawn(|| service.act::<Value>("step:early"));
+        until("it waits", || service.stats().queue == 1);
+        let begun = Instant::now();
+        let drained = scope.spawn(|| service.drain_with(ms(2000), grapevine::support::Limit::Soft));
+        assert_eq!(queued.join().unwrap(), Err(ActError::Stopped));
+        service.call("step:late").tell().unwrap();
+        early.open();
+        assert!(!drained.join().unwrap());
+        assert!(begun.elapsed() >= ms(4000));
+    });
     late.open();
 }
