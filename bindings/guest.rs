@@ -33,11 +33,20 @@ mod system {
 
     pub(super) fn prepare() {
         grapevine_embed::host::set_spawn_hook(with_signals_blocked);
-        // SAFETY: the handler neither locks nor allocates.
-        unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
+        // SAFETY: the handlers neither lock nor allocate.
+        unsafe { libc::pthread_atfork(Some(before_fork), Some(in_parent), Some(in_child)) };
+    }
+
+    extern "C" fn before_fork() {
+        grapevine_embed::host::before_fork();
+    }
+
+    extern "C" fn in_parent() {
+        grapevine_embed::host::after_fork_in_parent();
     }
 
     extern "C" fn in_child() {
+        grapevine_embed::host::after_fork_in_child();
         FORKS.fetch_add(1, Ordering::Relaxed);
         // SAFETY: the owners of these descriptors are never used or dropped in this process.
         grapevine_embed::host::take_inherited_sockets(|socket| _ = unsafe { libc::close(socket) });

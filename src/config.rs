@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::error::Error;
+use crate::hostnames::look_up_host;
 #[cfg(feature = "encryption")]
 use crate::keyring::Keyring;
 use crate::member::Name;
@@ -299,7 +300,7 @@ impl Config {
 
 /// Resolves an address given in a setting.
 pub fn resolve(addr: impl ToSocketAddrs) -> Result<SocketAddr, String> {
-    match addr.to_socket_addrs().map(|mut addrs| addrs.next()) {
+    match look_up_host(addr).map(|addrs| addrs.first().copied()) {
         Ok(Some(addr)) => Ok(addr),
         Ok(None) => Err("the hostname does not resolve to an address".to_owned()),
         Err(error) => Err(format!("expected ADDRESS:PORT, like 127.0.0.1:9000 ({error})")),

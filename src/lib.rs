@@ -165,6 +165,7 @@
 // Vocabulary.
 mod sync;
 mod process;
+mod hostnames;
 mod instant;
 mod redact;
 mod msgpack;

@@ -33,6 +33,10 @@ pub use crate::node::metrics::{Text, label};
 #[cfg(unix)]
 pub use crate::process::take_inherited_sockets;
 pub use crate::process::{SpawnHook, Unshared, has_lost_threads, set_spawn_hook, spawn};
+// Lookups take turns with forks.
+pub use crate::hostnames::look_up_host;
+#[cfg(unix)]
+pub use crate::hostnames::{after_fork_in_child, after_fork_in_parent, before_fork};
 // Bounded event queues, and their file descriptors.
 pub use crate::runtime::pollable::PollSignal;
 pub use crate::runtime::subscription::{Published, Subscribers};

@@ -2,10 +2,11 @@
 //! so a lookup that hangs doesn't delay other seeds or shutdown.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use crate::hostnames::look_up_host;
 use crate::process;
 use crate::protocol::Output;
 use crate::runtime::{Runtime, STACK_BYTES};
@@ -107,7 +108,7 @@ fn look_up(
     process::spawn(thread, move || {
         let result = match lookup {
             Some(lookup) => call(&lookup),
-            None => name.to_socket_addrs().map(Iterator::collect).map_err(|it| it.to_string()),
+            None => look_up_host(&name).map_err(|it| it.to_string()),
         };
         done(name, result);
     })?;

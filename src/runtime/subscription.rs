@@ -236,7 +236,7 @@ impl<E: Published> Subscribers<E> {
     }
 
     /// Closes all current subscriptions. Events that are already queued can still be read.
-    pub fn end_all(&mut self) {
+    pub(crate) fn end_all(&mut self) {
         self.list.clear();
     }
 }

@@ -1,12 +1,12 @@
 //! The log, which goes to standard error unless the application reads it.
 
 use std::ffi::{c_char, c_int};
-use std::io::Write;
 use std::ptr::null_mut;
+use std::sync::Once;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use grapevine::{Error, Pollable, Subscription};
-use grapevine_embed::host::{self, LogLine, Task};
+use grapevine_embed::host::{self, LogLine};
 use log::LevelFilter;
 
 use crate::boundary::{Problem, poll, received, run, wait};
@@ -47,21 +47,24 @@ fn prepare() -> Result<(), Problem> {
     }
     stay_loaded();
     guest::prepare();
+    // Windows has already killed the log's thread by then.
+    if cfg!(unix) {
+        static AT_EXIT: Once = Once::new();
+        // SAFETY: the handler stays loaded, and uses no thread-local variables.
+        AT_EXIT.call_once(|| _ = unsafe { libc::atexit(flush_at_exit) });
+    }
     Ok(())
+}
+
+extern "C" fn flush_at_exit() {
+    host::flush_log();
 }
 
 /// Like [`prepare`], but also writes warnings to standard error unless the log has a reader.
 pub(crate) fn prepare_with_log() -> Result<(), Problem> {
     prepare()?;
     if HAS_READER.swap(guest::forks(), Ordering::SeqCst) != guest::forks() {
-        let lines = host::take_log(LevelFilter::Warn);
-        Task::start(move || {
-            for line in lines.iter() {
-                // Use a single write to avoid interleaving with the application's output.
-                let _ =
-                    std::io::stderr().write_all(format!("grapevine: {}\n", line.text).as_bytes());
-            }
-        })?;
+        host::print_log()?;
     }
     Ok(())
 }

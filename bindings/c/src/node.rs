@@ -1,13 +1,13 @@
 //! Starting and stopping a node.
 
 use std::ffi::{CString, c_char, c_int};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use grapevine::support::log_lost_writes;
 use grapevine::{Error, Node};
 use grapevine_embed::Read;
-use grapevine_embed::host::Task;
+use grapevine_embed::host::{Task, flush_log};
 use grapevine_embed::settings::Settings;
 use grapevine_service::Service;
 
@@ -30,6 +30,8 @@ pub struct Started {
     /// Every address and name that was handed out. They can change until the node meets a peer, but
     /// the pointers stay valid until the node is closed.
     texts: Mutex<Vec<CString>>,
+    /// The first `gv_leave_soon`, which logs its outcome after the node has stopped.
+    leaving: OnceLock<Task<()>>,
 }
 
 pub type gv_node = Handle<Started>;
@@ -82,7 +84,7 @@ pub unsafe extern "C" fn gv_start(settings: *const *const c_char) -> *mut gv_nod
         }
         prepare_with_log()?;
         let service = chosen.start()?;
-        Ok(give(Started { service, texts: Mutex::default() }))
+        Ok(give(Started { service, texts: Mutex::default(), leaving: OnceLock::new() }))
     })
 }
 
@@ -137,7 +139,11 @@ fn leave(node: &Started, timeout: c_int) -> Result<(), Error> {
 
 #[unsafe(no_mangle)]
 pub extern "C" fn gv_leave(node: *mut gv_node, timeout: c_int) -> c_int {
-    run(|| Ok(leave(&*borrow(node)?, timeout).map(|()| 0)?))
+    run(|| {
+        let left = leave(&*borrow(node)?, timeout);
+        flush_log();
+        Ok(left.map(|()| 0)?)
+    })
 }
 
 #[unsafe(no_mangle)]
@@ -146,7 +152,8 @@ pub extern "C" fn gv_leave_soon(node: *mut gv_node, timeout: c_int) -> c_int {
         let node = borrow(node)?;
         node.node().ensure_running()?;
         let leaving = node.clone();
-        Task::start_leave(move || log_lost_writes(&leave(&leaving, timeout)))?;
+        let task = Task::start_leave(move || log_lost_writes(&leave(&leaving, timeout)))?;
+        let _ = node.leaving.set(task);
         node.node().begin_leaving();
         Ok(0)
     })
@@ -158,6 +165,7 @@ pub extern "C" fn gv_stop(node: *mut gv_node) -> c_int {
         let started = borrow(node)?;
         started.service.close();
         started.node().stop();
+        flush_log();
         Ok(0)
     })
 }
@@ -175,5 +183,9 @@ pub extern "C" fn gv_close(node: *mut gv_node) {
     free(node, |started| {
         started.service.close();
         started.node().stop();
+        if let Some(leaving) = started.leaving.get() {
+            let _ = leaving.recv_timeout(CLOSING_TIME);
+        }
+        flush_log();
     });
 }

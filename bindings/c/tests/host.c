@@ -3,6 +3,8 @@
 #include <grapevine.h>
 
 #include <dlfcn.h>
+#include <fcntl.h>
+#include <netdb.h>
 #include <poll.h>
 #include <pthread.h>
 #include <signal.h>
@@ -11,6 +13,7 @@
 #include <string.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
@@ -301,6 +304,102 @@ static void node_is_used_at_exit(void) {
     CHECK(atexit(calls_and_leaves) == 0);
 }
 
+/* Stands in for the system's resolver. A lookup of "slow.test" waits for a name server forever,
+ * and any other holds a lock until just after the next fork has begun. */
+static _Atomic int lookups, resolver_is_locked, fork_has_begun;
+
+int getaddrinfo(const char *name, const char *port, const struct addrinfo *hints, struct addrinfo **found) {
+    (void)port, (void)hints, (void)found;
+    resolver_is_locked = strcmp(name, "slow.test") != 0;
+    lookups++;
+    while (!fork_has_begun || !resolver_is_locked)
+        poll(NULL, 0, 1);
+    poll(NULL, 0, 20);
+    resolver_is_locked = 0;
+    return EAI_NONAME;
+}
+
+static void begin_fork(void) { fork_has_begun = 1; }
+
+static void can_look_up(void) { CHECK(!resolver_is_locked); }
+
+static void fork_during_a_lookup(void) {
+    CHECK(pthread_atfork(begin_fork, NULL, NULL) == 0);
+    while (!lookups)
+        poll(NULL, 0, 1);
+    in_child(can_look_up);
+}
+
+static void fork_waits_for_the_lookup_of_a_seed(void) {
+    CHECK(START("seed", "seed.test:1"));
+    fork_during_a_lookup();
+}
+
+static void fork_waits_for_the_lookup_of_a_provider(void) {
+    node = START("client", "provider.test:1=cmd:far");
+    CHECK(node && gv_act_soon(node, "cmd:far", NULL, NULL, LONG));
+    fork_during_a_lookup();
+}
+
+static void slow_lookup_delays_only_one_fork(void) {
+    CHECK(START("seed", "slow.test:1"));
+    fork_during_a_lookup();
+    /* If each of them waited, the alarm would go off. */
+    for (int n = 0; n < 300; n++)
+        in_child(can_look_up);
+}
+
+static void daemonizes(void) {
+    int own[2];
+    char byte;
+    for (int fd = 3; fd < 64; fd++)
+        close(fd);
+    CHECK(socketpair(AF_UNIX, SOCK_STREAM, 0, own) == 0);
+    for (int fd = own[1] + 1; fd < 64; fd++)
+        CHECK(dup2(own[1], fd) == fd);
+    gv_close(START(LISTEN));
+    CHECK(recv(own[0], &byte, 1, MSG_DONTWAIT) == -1);
+}
+
+static void child_does_not_wake_the_parents_log(void) {
+    CHECK(!gv_next_line(gv_take_log(GV_LOG_WARNING), 0));
+    in_child(daemonizes);
+}
+
+static int error_pipe[2], write_delay, way_to_exit;
+
+/* Makes standard error slow, or blocks it if the delay is negative. */
+ssize_t write(int fd, const void *bytes, size_t size) {
+    if (fd == 2)
+        poll(NULL, 0, write_delay);
+    return syscall(SYS_write, fd, bytes, size);
+}
+
+static void loses_keys_and_exits(void) {
+    node = gv_start(NULL);
+    CHECK(gv_shared_set(node, "a", "b", 0, 0) == 0 && dup2(error_pipe[1], 2) == 2);
+    switch (way_to_exit) {
+    case 0: gv_close(node), _exit(0);
+    case 1: gv_leave(node, LONG), _exit(0);
+    }
+    events = quiet_events();
+    CHECK(gv_leave_soon(node, LONG) == 0);
+    while (gv_next_event(events, LONG))
+        continue;
+}
+
+static void last_warning_appears_unless_standard_error_is_blocked(void) {
+    CHECK(pipe2(error_pipe, O_NONBLOCK) == 0);
+    for (way_to_exit = 0; way_to_exit < 3; way_to_exit++) {
+        char text[1000] = "";
+        write_delay = 100;
+        in_child(loses_keys_and_exits);
+        CHECK(read(error_pipe[0], text, sizeof text - 1) > 0 && strstr(text, "lost"));
+    }
+    write_delay = -1;
+    in_child(loses_keys_and_exits);
+}
+
 int main(int argc, char **argv) {
     alarm(600); /* ends a test that hangs */
     CHECK(argc == 2);
@@ -319,5 +418,10 @@ int main(int argc, char **argv) {
     in_child(leaving_answers_a_slow_call);
     in_child(more_calls_than_workers_call_each_other);
     in_child(node_is_used_at_exit);
+    in_child(fork_waits_for_the_lookup_of_a_seed);
+    in_child(fork_waits_for_the_lookup_of_a_provider);
+    in_child(slow_lookup_delays_only_one_fork);
+    in_child(child_does_not_wake_the_parents_log);
+    in_child(last_warning_appears_unless_standard_error_is_blocked);
     puts("the C library is a good guest");
 }

@@ -4,10 +4,12 @@
 mod logger;
 mod task;
 
-#[cfg(unix)]
-#[doc(inline)]
-pub use grapevine::support::take_inherited_sockets;
 #[doc(inline)]
 pub use grapevine::support::{SpawnHook, has_lost_threads, set_spawn_hook};
-pub use logger::{LogLine, take_log};
+#[cfg(unix)]
+#[doc(inline)]
+pub use grapevine::support::{
+    after_fork_in_child, after_fork_in_parent, before_fork, take_inherited_sockets,
+};
+pub use logger::{LogLine, flush_log, print_log, take_log};
 pub use task::Task;

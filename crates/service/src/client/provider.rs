@@ -1,10 +1,10 @@
 //! A provider of actions: its address, its connections, and its backoff after failures.
 
 use std::io;
-use std::net::ToSocketAddrs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use grapevine::support::look_up_host;
 use grapevine::{Name, PeerAddr};
 
 use crate::client::connection::{Common, Connection, ID_BYTES, Reply, Retired};
@@ -285,7 +285,7 @@ impl Provider {
     fn connect(&self) -> io::Result<Arc<Connection>> {
         let mut problem =
             io::Error::new(io::ErrorKind::NotFound, "the hostname does not resolve to an address");
-        for addr in self.addr.to_socket_addrs()? {
+        for addr in look_up_host(&self.addr)? {
             match Connection::open(addr, self.peer.is_some(), &self.common) {
                 Ok(connection) => return Ok(connection),
                 Err(error) => problem = error,
