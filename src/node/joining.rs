@@ -33,7 +33,7 @@ impl Node {
     ///   node keeps trying in the background.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn wait_joined(&self, timeout: Duration) -> Result<(), Error> {
-        self.wait_for_join(None, timeout)
+        self.wait_for_join(None, timeout, &|| false)
     }
 
     /// Joins a cluster through `seeds`, blocking until its state has arrived or `timeout` elapses.
@@ -63,15 +63,26 @@ impl Node {
         timeout: Duration,
     ) -> Result<(), Error> {
         let seeds: Vec<String> = seeds.into_iter().map(|seed| seed.to_string()).collect();
+        self.join_unless(&seeds, timeout, &|| false)
+    }
+
+    /// Times out early if `is_canceled` holds after [`Node::wake_waiters`]. Not public API.
+    #[doc(hidden)]
+    pub fn join_unless(
+        &self,
+        seeds: &[String],
+        timeout: Duration,
+        is_canceled: &dyn Fn() -> bool,
+    ) -> Result<(), Error> {
         if seeds.is_empty() {
-            return self.wait_joined(timeout);
+            return self.wait_for_join(None, timeout, is_canceled);
         }
         self.ensure_running()?;
         if let Some(threads) = self.threads() {
-            threads.review_address_with(&seeds);
+            threads.review_address_with(seeds);
         }
-        let id = self.write(|core, now, out| core.begin_join(now, &seeds, out))?;
-        let result = self.wait_for_join(Some(id), timeout);
+        let id = self.write(|core, now, out| core.begin_join(now, seeds, out))?;
+        let result = self.wait_for_join(Some(id), timeout, is_canceled);
         self.inner.backend.act(|core, _, _| core.end_join(id));
         result
     }
@@ -90,9 +101,16 @@ impl Node {
         }
     }
 
-    fn wait_for_join(&self, id: Option<JoinId>, timeout: Duration) -> Result<(), Error> {
+    fn wait_for_join(
+        &self,
+        id: Option<JoinId>,
+        timeout: Duration,
+        is_canceled: &dyn Fn() -> bool,
+    ) -> Result<(), Error> {
         self.ensure_running()?;
-        self.wait_until(timeout, |node| node.with_core(|core, _| core.has_joined(id)));
+        self.wait_until(timeout, |node| {
+            is_canceled() || node.with_core(|core, _| core.has_joined(id))
+        });
         self.ensure_running()?;
         self.with_core(|core, _| {
             if core.has_joined(id) {

@@ -29,14 +29,26 @@ impl Node {
     /// - [`Error::NoAnswer`] on timeout. A lost datagram is not retried.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn ping(&self, member: impl Into<Name>, timeout: Duration) -> Result<Duration, Error> {
+        self.ping_unless(member.into(), timeout, &|| false)
+    }
+
+    /// Times out early if `is_canceled` holds after [`Node::wake_waiters`]. Not public API.
+    #[doc(hidden)]
+    pub fn ping_unless(
+        &self,
+        name: Name,
+        timeout: Duration,
+        is_canceled: &dyn Fn() -> bool,
+    ) -> Result<Duration, Error> {
         self.ensure_running()?;
-        let name = member.into();
         let Some(member) = self.member(&name) else { return Err(Error::UnknownPeer(name)) };
         if member.is_self {
             return Ok(Duration::ZERO);
         }
         let id = self.write(|core, now, out| core.begin_ping(now, member.peer, out))?;
-        self.wait_until(timeout, |node| node.with_core(|core, _| core.rtt(id).is_some()));
+        self.wait_until(timeout, |node| {
+            is_canceled() || node.with_core(|core, _| core.rtt(id).is_some())
+        });
         let round_trip = self.inner.backend.act(|core, _, _| core.end_ping(id));
         self.ensure_running()?;
         round_trip.ok_or(Error::NoAnswer { name, timeout })

@@ -302,6 +302,10 @@ impl Session {
             | Request::KeyringRemove(query)
             | Request::KeyringEncryption(query)
             | Request::KeyringOff(query) => query.answer(agent)?,
+            Request::Cancel(cancel) => {
+                self.interest.cancel(&cancel.request);
+                Outcome::DONE
+            }
             Request::Drain(drain) => self.drain(id, &drain)?,
             Request::Leave => self.leave(id)?,
         })
@@ -345,14 +349,14 @@ impl Session {
         })
     }
 
-    fn wait(&self, id: &RawValue, wait: Wait) -> Result<(), ReplyError> {
+    fn wait(&mut self, id: &RawValue, wait: Wait) -> Result<(), ReplyError> {
         let share = self.agent.quotas.waits.take(self.client, 1)?;
-        let requester = self.interest.requester();
+        let requester = self.interest.requester_of(id);
         self.reply_later("wait", id, Some(share), move |agent| wait(agent, &requester)).map(drop)
     }
 
     /// Runs a task once it has its turn on this connection.
-    fn in_order(&self, id: &RawValue, task: Task) -> Result<Outcome, ReplyError> {
+    fn in_order(&mut self, id: &RawValue, task: Task) -> Result<Outcome, ReplyError> {
         if task.is_partial && !self.agent.has_joined() {
             return task.answer(&self.agent).map(Outcome::Partial);
         }
@@ -375,7 +379,7 @@ impl Session {
             Attempt::Done(reply) => return Ok(Outcome::Reply(reply)),
             Attempt::HasToWait(task) => task,
         };
-        let requester = self.interest.requester();
+        let requester = self.interest.requester_of(id);
         let quota = match task.lane() {
             Lane::Keys => &self.agent.quotas.waits,
             Lane::Messages => &self.agent.quotas.messages,

@@ -275,8 +275,8 @@ pub fn update(
 }
 
 pub fn join(Join { seeds, timeout_ms }: Join) -> Outcome {
-    Outcome::wait(move |agent, _| {
-        agent.node.join(seeds, wait_time(timeout_ms))?;
+    Outcome::wait(move |agent, client| {
+        agent.node.join_unless(&seeds, wait_time(timeout_ms), &|| client.is_gone())?;
         Ok(joined(&agent.node))
     })
 }
@@ -300,7 +300,7 @@ pub fn ping(Ping { peer, timeout_ms }: Ping) -> Outcome {
         if agent.node.member(&peer).is_none() {
             client.wait_for_join(agent, timeout)?;
         }
-        let round_trip = agent.node.ping(peer, timeout)?;
+        let round_trip = agent.node.ping_unless(peer, timeout, &|| client.is_gone())?;
         Ok(Reply::RoundTrip { round_trip_ms: round_trip.as_micros() as f64 / 1e3 })
     })
 }

@@ -75,8 +75,15 @@ pub enum Request {
     KeyringRemove(WhenJoined<Change>),
     KeyringEncryption(WhenJoined<Change>),
     KeyringOff(WhenJoined<Change>),
+    Cancel(Cancel),
     Drain(Drain),
     Leave,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Cancel {
+    pub request: Box<RawValue>,
 }
 
 #[derive(Deserialize)]
@@ -154,6 +161,7 @@ impl Request {
                 Request::KeyringEncryption(change(fields, Change::encryption)?)
             }
             Kind::KeyringOff => Request::KeyringOff(change(fields, Change::off)?),
+            Kind::Cancel => Request::Cancel(fields_of(name, fields)?),
             Kind::Drain => Request::Drain(fields_of(name, fields)?),
             Kind::Leave => fields_of(name, fields).map(|NoFields {}| Request::Leave)?,
         })

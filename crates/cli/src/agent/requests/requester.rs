@@ -1,10 +1,12 @@
 //! Lets a thread that works for a client sleep until there is something to do, or the client is gone.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
 use grapevine::Error;
+use serde_json::value::RawValue;
 
 use crate::agent::running::Agent;
 
@@ -13,6 +15,8 @@ pub struct Interest {
     agent: Arc<Agent>,
     present: Option<Sender<()>>,
     gone: Arc<Receiver<()>>,
+    /// The quotas bound their number.
+    requests: Vec<Weak<Cancelable>>,
     /// Since when the client has been waiting for an agent that has joined, if it has said so.
     pub waiting_since: Option<Instant>,
 }
@@ -21,6 +25,14 @@ pub struct Interest {
 pub struct Requester {
     gone: Arc<Receiver<()>>,
     waited: Duration,
+    /// `None` for a stream.
+    request: Option<Arc<Cancelable>>,
+}
+
+/// A waiting request that its client may give up on.
+struct Cancelable {
+    id: Box<RawValue>,
+    is_canceled: AtomicBool,
 }
 
 impl Interest {
@@ -30,13 +42,31 @@ impl Interest {
             agent: agent.clone(),
             present: Some(present),
             gone: Arc::new(gone),
+            requests: Vec::new(),
             waiting_since: None,
         }
     }
 
     pub fn requester(&self) -> Requester {
         let waited = self.waiting_since.map(|since| since.elapsed()).unwrap_or_default();
-        Requester { gone: self.gone.clone(), waited }
+        Requester { gone: self.gone.clone(), waited, request: None }
+    }
+
+    /// Returns a requester that also counts as gone once this request is canceled.
+    pub fn requester_of(&mut self, id: &RawValue) -> Requester {
+        let request = Arc::new(Cancelable { id: id.to_owned(), is_canceled: false.into() });
+        self.requests.retain(|request| request.strong_count() > 0);
+        self.requests.push(Arc::downgrade(&request));
+        Requester { request: Some(request), ..self.requester() }
+    }
+
+    /// Ends the wait of any request with this ID.
+    pub fn cancel(&self, id: &RawValue) {
+        for request in self.requests.iter().filter_map(Weak::upgrade) {
+            if request.id.get() == id.get() && !request.is_canceled.swap(true, Ordering::SeqCst) {
+                self.agent.service.wake_waiters();
+            }
+        }
     }
 }
 
@@ -58,7 +88,9 @@ impl Requester {
     }
 
     pub fn is_gone(&self) -> bool {
-        self.gone.try_recv() == Err(TryRecvError::Disconnected)
+        let is_canceled =
+            self.request.as_ref().is_some_and(|it| it.is_canceled.load(Ordering::SeqCst));
+        is_canceled || self.gone.try_recv() == Err(TryRecvError::Disconnected)
     }
 
     /// How much of a request's timeout is left to wait for the join. If each request got all of
