@@ -1,13 +1,12 @@
 //! Fatal errors and their exit statuses.
 
 use std::fmt::Display;
-use std::io::{self, Write};
+use std::io;
 
 use grapevine::Error;
-use grapevine::support::hide_keys;
 use grapevine_embed::settings::SettingError;
 
-use crate::plain::printable;
+use crate::logging::note;
 
 /// A fatal error, printed as a single line on standard error.
 #[derive(Debug)]
@@ -39,8 +38,7 @@ impl Failure {
     /// Prints the error, and returns the exit status.
     pub fn report(self) -> u8 {
         let Some(text) = self.text() else { return 0 };
-        // If standard error is closed, only the exit status is left.
-        let _ = writeln!(io::stderr(), "grapevine: {}", printable(&hide_keys(text)));
+        note(text);
         if matches!(self, Failure::Usage(_)) { 2 } else { 1 }
     }
 }

@@ -35,7 +35,6 @@ mod agent;
 
 use std::ffi::OsString;
 use std::io::Write;
-use std::time::Duration;
 
 use clap::CommandFactory;
 
@@ -43,28 +42,23 @@ use args::{Args, Command};
 use failure::Failure;
 pub use place::{check_control, find_control_socket};
 
-/// How long an exiting agent waits for its log to be written.
-const FLUSH_TIME: Duration = Duration::from_secs(1);
-
 /// Runs the CLI with these arguments and returns its exit status. Call it only once per process.
 pub fn main(words: Vec<OsString>) -> u8 {
     args::WORDS.get_or_init(|| args::move_options_after_command(words));
     let args = Args::of_process();
-    let log = match args.command {
-        Command::Agent(_) => logging::start().ok(),
-        _ => {
-            logging::of_environment("warn").init();
-            None
-        }
-    };
-    let ended = run(args.command);
-    // If nobody reads the log, printing an error would block.
-    let is_read = log.is_none_or(|log| log.flush(FLUSH_TIME));
-    match ended {
-        Ok(()) => 0,
-        Err(failure) if is_read => failure.report(),
-        Err(_) => 1,
+    match args.command {
+        Command::Agent(_) => drop(logging::start()),
+        _ => logging::of_environment("warn").init(),
     }
+    let ended = run(args.command);
+    // This also makes room for the error.
+    let is_read = logging::flush();
+    let Err(failure) = ended else { return 0 };
+    let status = failure.report();
+    if is_read {
+        logging::flush();
+    }
+    status
 }
 
 fn run(command: Command) -> Result<(), Failure> {

@@ -1,4 +1,5 @@
-//! The agent's log. A dedicated thread writes it, so that a stalled reader delays only the log.
+//! Standard error. In the agent and in commands that run as services, a dedicated thread writes it,
+//! so that a stalled reader delays only the log.
 
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,6 +16,12 @@ use crate::plain::printable;
 
 /// How many log messages can be queued. Any more are dropped and counted.
 const WAITING: usize = 1_024;
+
+/// How long an exiting process waits for its log to be written.
+const FLUSH_TIME: Duration = Duration::from_secs(1);
+
+/// The queue of the thread that writes, if there is one.
+static QUEUE: OnceLock<Lines> = OnceLock::new();
 
 /// The agent's logger. Other commands do not set it.
 static LOGGER: OnceLock<Logger> = OnceLock::new();
@@ -38,9 +45,6 @@ struct Logger {
     current: RwLock<env_logger::Logger>,
 }
 
-/// The running log.
-pub struct Log(Sender<Message>);
-
 /// Creates a logger configured by `RUST_LOG`.
 pub fn of_environment(default_level: &str) -> Builder {
     let filters = std::env::var("RUST_LOG").ok().filter(|filters| !filters.trim().is_empty());
@@ -52,15 +56,34 @@ pub fn of_environment(default_level: &str) -> Builder {
 }
 
 /// Sends the log to standard error through a thread.
-pub fn start() -> io::Result<Log> {
-    let (waiting, received) = bounded(WAITING);
-    let lines = Lines { waiting, dropped: Arc::default() };
-    let (log, dropped) = (Log(lines.waiting.clone()), lines.dropped.clone());
-    thread::Builder::new().name("log".to_owned()).spawn(move || write(&received, &dropped))?;
+pub fn start() -> io::Result<()> {
+    let lines = start_thread()?.clone();
     let current = RwLock::new(lines.logger(None));
     log::set_logger(LOGGER.get_or_init(|| Logger { lines, current })).map_err(io::Error::other)?;
     set_filter(None);
-    Ok(log)
+    Ok(())
+}
+
+/// Keeps [`note`] from blocking from now on. Call [`flush`] before exiting.
+pub fn queue_notes() -> io::Result<()> {
+    start_thread().map(drop)
+}
+
+/// Prints a message on standard error. A command keeps working if that is closed.
+pub fn note(text: &str) {
+    let line = format!("grapevine: {}\n", printable(&hide_keys(text)));
+    match QUEUE.get() {
+        Some(lines) => lines.push(line),
+        None => drop(io::stderr().write_all(line.as_bytes())),
+    }
+}
+
+/// Waits briefly for all queued messages to be written, and returns whether they were.
+pub fn flush() -> bool {
+    let Some(lines) = QUEUE.get() else { return true };
+    let (written, is_written) = bounded(0);
+    lines.waiting.send_timeout(Message::Flush(written), FLUSH_TIME).is_ok()
+        && is_written.recv_timeout(FLUSH_TIME).is_err_and(|error| error.is_disconnected())
 }
 
 /// Sets the log filter of a running agent. `None` returns to `RUST_LOG`, with the default `info`.
@@ -69,6 +92,14 @@ pub fn set_filter(filter: Option<&str>) {
     let current = logger.lines.logger(filter);
     log::set_max_level(current.filter());
     *logger.current.write().unwrap_or_else(PoisonError::into_inner) = current;
+}
+
+fn start_thread() -> io::Result<&'static Lines> {
+    let (waiting, received) = bounded(WAITING);
+    let lines = Lines { waiting, dropped: Arc::default() };
+    let dropped = lines.dropped.clone();
+    thread::Builder::new().name("log".to_owned()).spawn(move || write(&received, &dropped))?;
+    Ok(QUEUE.get_or_init(|| lines))
 }
 
 fn write(lines: &Receiver<Message>, dropped: &AtomicU64) {
@@ -101,16 +132,6 @@ fn priority(level: Level) -> u8 {
     }
 }
 
-impl Log {
-    /// Waits up to `timeout` for all queued messages to be written, and returns whether they were.
-    pub fn flush(&self, timeout: Duration) -> bool {
-        let (written, is_written) = bounded(0);
-        self.0.send_timeout(Message::Flush(written), timeout).is_ok()
-            && is_written.recv_timeout(timeout)
-                == Err(crossbeam_channel::RecvTimeoutError::Disconnected)
-    }
-}
-
 impl log::Log for Logger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         self.current.read().unwrap_or_else(PoisonError::into_inner).enabled(metadata)
@@ -124,6 +145,12 @@ impl log::Log for Logger {
 }
 
 impl Lines {
+    fn push(&self, line: String) {
+        if self.waiting.try_send(Message::Line(line.into())).is_err() {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
     fn logger(&self, filter: Option<&str>) -> env_logger::Logger {
         let mut builder = match filter {
             Some(filter) => {
@@ -149,9 +176,7 @@ impl Write for Lines {
     /// Each call is one whole line. It may contain text from other members.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = printable(&hide_keys(String::from_utf8_lossy(line).trim_end())) + "\n";
-        if self.waiting.try_send(Message::Line(text.into())).is_err() {
-            self.dropped.fetch_add(1, Ordering::Relaxed);
-        }
+        self.push(text);
         Ok(line.len())
     }
 

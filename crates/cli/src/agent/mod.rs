@@ -240,6 +240,7 @@ fn watch_signals(on_signal: OnSignal, reload: Sender<()>, commands: [Groups; 2])
                 for commands in &commands {
                     commands.kill_all();
                 }
+                logging::flush();
                 std::process::exit(128 + signal);
             }
             let name = signal_hook::low_level::signal_name(signal).unwrap_or("a signal");

@@ -18,12 +18,12 @@ use std::time::{Duration, Instant};
 
 use anstream::adapter::strip_str;
 use anstream::{AutoStream, ColorChoice};
-use grapevine::support::hide_keys;
 use serde_json::{Map, Value};
 
 use crate::args::{ClientArgs, Command, GetArgs, WatchArgs};
 use crate::client::{Client, refused};
 use crate::failure::Failure;
+use crate::logging::note;
 use crate::plain::{printable, printable_json};
 use crate::table::{self, Cell};
 use discovery::exec::{self, View};
@@ -136,11 +136,6 @@ fn print(
     let printed = printed.and_then(|()| out.flush());
     // The command has failed, whether or not anyone reads the reply.
     failure.map_or(printed.map_err(Failure::from), Err)
-}
-
-/// Prints a message on standard error. A command keeps working if nobody reads it.
-fn note(text: &str) {
-    let _ = writeln!(io::stderr(), "grapevine: {}", printable(&hide_keys(text)));
 }
 
 fn nothing(_: &Map<String, Value>) -> Vec<String> {

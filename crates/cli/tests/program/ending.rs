@@ -11,7 +11,9 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::agent::{agent_command, agent_command_within, free_address};
-use crate::harness::{Agent, Conversation, Ended, Process, all_alive, has, run, skip, until};
+use crate::harness::{
+    Agent, Conversation, Ended, Process, all_alive, has, program, run, skip, until,
+};
 
 /// Two agents that see each other. The test stops the second one.
 fn pair(args: &[&str]) -> (Agent, Agent) {
@@ -255,6 +257,41 @@ fn unread_log_delays_nothing() {
     all_alive(&[&first, &agent]);
     agent.process.signal(Signal::TERM);
     assert_eq!(agent.process.end().status, Some(0));
+}
+
+#[test]
+fn second_signal_leaves_a_slow_reader_time_for_the_log() {
+    let (reader, log) = full_pipe();
+    let peer = Agent::start(&[]);
+    let agent = Agent::start_after(&["--seed", &peer.peer], |command| {
+        command.stderr(log);
+    });
+    all_alive(&[&peer, &agent]);
+    peer.process.pause();
+    agent.process.signal(Signal::TERM);
+    until("it is leaving", || !agent.control.exists());
+    thread::sleep(Duration::from_millis(300));
+    agent.process.signal(Signal::INT);
+    thread::sleep(Duration::from_millis(100));
+    assert!(std::io::read_to_string(reader).unwrap().contains("SIGTERM: leaving"));
+}
+
+#[test]
+fn unread_error_does_not_delay_the_end() {
+    let (_reader, log) = full_pipe();
+    let mut command = agent_command(&["--leave-timeout", "2h"]);
+    assert_eq!(Process::start(command.stderr(log)).end().status, Some(2));
+}
+
+#[test]
+fn signal_ends_an_announcer_with_unread_notes() {
+    let (_reader, log) = full_pipe();
+    let mut agent = Agent::start(&[]);
+    let mut command = program(&["announce", "k", "v"]);
+    let announcer = Process::start(command.env("GRAPEVINE_CONTROL", &agent.control).stderr(log));
+    agent.stdio.event(json!({"event": "update", "key": "k"}));
+    announcer.signal(Signal::TERM);
+    assert_eq!(announcer.end().status, Some(0));
 }
 
 /// The agent's input closes too, but a crash is not a request to leave.

@@ -20,6 +20,7 @@ use signal_hook::iterator::Signals;
 use crate::commands::link::Link;
 use crate::commands::note;
 use crate::failure::Failure;
+use crate::logging;
 use crate::shell::{FINISH_TIME, Groups, is_ignored};
 
 /// How long after a signal the process exits, even if the agent doesn't respond.
@@ -32,6 +33,8 @@ impl Stop {
     /// Handles the signals, and wakes the link when one arrives.
     fn on_signal(link: &Link) -> Result<Stop, Failure> {
         let failed = |error| Failure::Failed(format!("cannot handle signals: {error}"));
+        // A signal no longer ends a process that is stuck writing to standard error.
+        logging::queue_notes().map_err(failed)?;
         // `nohup` makes a process ignore SIGHUP.
         let hangup = (!is_ignored(SIGHUP)).then_some(SIGHUP);
         let mut signals =
@@ -45,6 +48,7 @@ impl Stop {
             waker.wake();
             thread::sleep(STOP_TIME);
             note("stopping without an answer from the agent; check whether it is suspended");
+            logging::flush();
             std::process::exit(0);
         };
         thread::Builder::new().name("signals".to_owned()).spawn(wait).map_err(failed)?;
