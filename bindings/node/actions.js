@@ -1,11 +1,12 @@
 'use strict'
 // The patterns that a node serves, and their handlers.
 
-const { MAX_DETAILS_CHARS, describe } = require('./calls')
+const { DRAIN_MS, MAX_DETAILS_CHARS, describe } = require('./calls')
 const { runFor } = require('./context')
 const { refused } = require('./errors')
 const { parsePattern } = require('./pattern')
 const { callJsonOf, objectOf } = require('./values')
+const { Deadline } = require('./waiting')
 
 class Actions {
   #calls
@@ -34,7 +35,13 @@ class Actions {
     if (!action) return
     deadline.throwIfAborted()
     action.isWithdrawn = true
-    await agent?.withdraw({ pattern: action.fields, deadline })
+    try {
+      await agent?.withdraw({ pattern: action.fields, deadline })
+    } catch (error) {
+      // An abort only ends the caller's wait. The request may not even have been sent.
+      if (this.#actions.get(id) === action) this.withdraw({ id }, agent, new Deadline(DRAIN_MS))
+      throw error
+    }
     if (this.#actions.get(id) === action) this.#actions.delete(id)
   }
 

@@ -10,11 +10,13 @@ const { attempt, describe } = require('./calls')
 const { runFor } = require('./context')
 const { GrapevineError, aborted, errorOf, refused, reported } = require('./errors')
 const { checkControl } = require('./locate')
+const { forwardLog } = require('./log')
 const { objectOf } = require('./values')
 const { onAbort, startTimer } = require('./waiting')
 
 /** The requests that run an action. */
 const CALL_REQUESTS = new Set(['act', 'act_all', 'tell_all'])
+const NO_CALLER = { resolve() {}, reject() {} }
 // Limits the memory for one request. The agent has its own limit for messages.
 const MAX_LINE_BYTES = 64 << 20
 // Any single value fits in a reply or an event, even at 16 MiB and eight times that as JSON.
@@ -195,11 +197,8 @@ class Agent {
 
   /** Fails the requests that have a deadline, because the agent has stopped answering. */
   giveUp({ code, message }) {
-    for (const [id, { deadline, reject, hasEffect }] of this.#pending) {
-      if (!deadline) continue
-      const notRun = this.#unsent.has(id)
-      if (notRun || !hasEffect) this.#remove(id)
-      reject(reported(code, message, { notRun }))
+    for (const [id, { deadline }] of this.#pending) {
+      if (deadline) this.#abandon(id, (options) => reported(code, message, options))
     }
   }
 
@@ -229,7 +228,7 @@ class Agent {
     }
   }
 
-  /** `onEffect(reply, sentAt)` runs once the request has taken effect, even after an abort. */
+  /** `onEffect(reply, sentAt)` runs once the request has taken effect, even if that is too late. */
   #send(id, name, line, deadline, onEffect) {
     return new Promise((resolve, reject) => {
       deadline?.throwIfAborted()
@@ -240,19 +239,13 @@ class Agent {
       const request = { name, resolve, reject, deadline, timer: undefined, unlisten: undefined }
       if (onEffect) {
         const sentAt = performance.now()
-        request.hasEffect = true
-        request.resolve = (reply) => {
-          onEffect(reply, sentAt)
-          resolve(reply)
-        }
+        request.onEffect = (reply) => onEffect(reply, sentAt)
       }
       this.#pending.set(id, request)
       if (deadline) {
         request.timer = startTimer(deadline.left + GRACE_MS, () => this.#onOverdue(id))
         request.unlisten = onAbort(deadline.signal, () => {
-          const notRun = this.#unsent.has(id)
-          if (notRun || !onEffect) this.#remove(id)
-          reject(aborted(deadline.signal, { notRun }))
+          this.#abandon(id, (options) => aborted(deadline.signal, options))
         })
       }
       this.#unsent.set(id, line + '\n')
@@ -279,7 +272,7 @@ class Agent {
     // If this process was blocked, the reply may be waiting. Node.js runs timers before it reads.
     setImmediate(() => {
       const request = this.#pending.get(id)
-      if (!request) return
+      if (!request?.deadline) return
       const chunks = this.#chunksRead
       if (request.deadline.isEstimate && chunks !== chunksBefore) {
         this.#probe()
@@ -288,9 +281,24 @@ class Agent {
       }
       const code = CALL_REQUESTS.has(request.name) ? 'action_timeout' : 'no_agent'
       const text = 'the Grapevine agent did not reply in time; it may be paused or overloaded'
-      const notRun = this.#unsent.has(id)
-      this.#remove(id).reject(reported(code, text, { notRun }))
+      this.#abandon(id, (options) => reported(code, text, options))
     })
+  }
+
+  /** Stops waiting for a reply, and fails the request with `errorFor({ notRun })`. */
+  #abandon(id, errorFor) {
+    const notRun = this.#unsent.has(id)
+    const { name, reject, onEffect } = this.#remove(id)
+    reject(errorFor({ notRun }))
+    if (notRun) return
+    // Both cases are bounded by the number of requests that the agent had room for.
+    const { output } = this.#transport
+    if (onEffect) {
+      // The write still takes effect, and only its reply has the stamp to restore it with.
+      this.#pending.set(id, { ...NO_CALLER, onEffect })
+    } else if (!CALL_REQUESTS.has(name) && output.writable) {
+      output.write(`{"do":"cancel","request":${id}}\n`)
+    }
   }
 
   async #probe() {
@@ -320,8 +328,9 @@ class Agent {
     }
     const request = this.#remove(message?.id)
     if (!request) return
-    if (message.error) request.reject(errorOf(message.error))
-    else request.resolve(message)
+    if (message.error) return request.reject(errorOf(message.error))
+    request.onEffect?.(message)
+    request.resolve(message)
   }
 
   #skip(start) {
@@ -355,7 +364,10 @@ function spawnAgent(program, args, env) {
       setTimeout(end, 1000).unref()
     })
   })
-  if (child.pid !== undefined) children.add(child)
+  if (child.pid !== undefined) {
+    children.add(child)
+    forwardLog(child.stderr)
+  }
   ended.then(() => children.delete(child))
   // A child that could not be started may have no streams.
   const {
@@ -366,7 +378,6 @@ function spawnAgent(program, args, env) {
   // Ignore pipe errors, because `ended` reports the reason.
   for (const stream of [stdin, stdout, stderr]) stream.on('error', () => {})
   stderr.on('data', (chunk) => {
-    process.stderr.write(chunk)
     log = (log + chunk).slice(-MAX_LOG_CHARS)
   })
   const close = () => {

@@ -13,6 +13,7 @@ const { refused } = require('./errors')
 const { findProgram, makeFolder } = require('./locate')
 const { Mirror } = require('./mirror')
 const { argumentsOf, environment, normalize } = require('./settings')
+const { Deadline } = require('./waiting')
 
 // The original package stops immediately, and has no limit for values. The encoded form of a value
 // can be more than twice as long as its JSON.
@@ -283,7 +284,7 @@ class GossiperAgent {
         this.#emit('update', name, HEARTBEAT, this.#ticks, null)
     }
     if (gossiper.listenerCount('gossip') === 0) return
-    const reply = await agent.request('members').catch(() => {})
+    const reply = await agent.request('members', {}, new Deadline(TICK_MS)).catch(() => {})
     if (!reply || agent !== this.#agent) return
     const before = this.#bytesSent
     this.#bytesSent = new Map(reply.members.map(({ peer, bytes_sent }) => [peer, bytes_sent]))

@@ -41,4 +41,53 @@ class OwnKeys {
   }
 }
 
-module.exports = { OwnKeys }
+/** The announcements that no agent has confirmed. After an outage, they are sent again. */
+class Unconfirmed {
+  // For each key, the `json` value and the number of `writes` to the key that are in progress.
+  #entries = new Map()
+
+  /** The keys and values to announce now. That must not undo a later write. */
+  get due() {
+    const idle = [...this.#entries].filter(([, { writes }]) => writes === 0)
+    return idle.map(([key, { json }]) => [key, json])
+  }
+
+  /** Runs `send`. If that fails in an outage, this keeps the announcement and returns nothing. */
+  async announce(key, json, { send, isOutage }) {
+    const earlier = this.#entries.get(key)
+    const entry = { json, writes: 0, hasEnded: false }
+    this.#entries.set(key, entry)
+    try {
+      return await this.overwrite([key], send)
+    } catch (error) {
+      if (isOutage(error)) return undefined
+      if (this.#remove(key, entry) && earlier?.hasEnded === false) this.#entries.set(key, earlier)
+      throw error
+    }
+  }
+
+  /** Runs `send`, which replaces the announcements of these keys only if it succeeds. */
+  async overwrite(keys, send) {
+    const replaced = keys.map((key) => [key, this.#entries.get(key)]).filter(([, entry]) => entry)
+    for (const [, entry] of replaced) entry.writes++
+    try {
+      const reply = await send()
+      for (const [key, entry] of replaced) this.#remove(key, entry)
+      return reply
+    } finally {
+      for (const [, entry] of replaced) entry.writes--
+    }
+  }
+
+  delete(key) {
+    this.#entries.delete(key)
+  }
+
+  /** Ends an announcement. Returns whether it was the latest. */
+  #remove(key, entry) {
+    entry.hasEnded = true
+    return this.#entries.get(key) === entry && this.#entries.delete(key)
+  }
+}
+
+module.exports = { OwnKeys, Unconfirmed }

@@ -20,7 +20,7 @@ const {
   traced,
   unless,
 } = require('./errors')
-const { OwnKeys } = require('./keys')
+const { OwnKeys, Unconfirmed } = require('./keys')
 const { Link } = require('./link')
 const { defaultControl, findProgram, givenControl, makeFolder } = require('./locate')
 const { Outages } = require('./outages')
@@ -74,8 +74,7 @@ class Node extends EventEmitter {
   #outages
   #copy = new Copy()
   #keys
-  // The announcements that were made during an outage, as JSON by key.
-  #deferred = new Map()
+  #unconfirmed = new Unconfirmed()
   #calls = new Calls()
   #actions = new Actions(this.#calls)
   // The latest connection. It can receive calls before the link uses it for requests.
@@ -192,8 +191,9 @@ class Node extends EventEmitter {
 
   async ping(member, options = {}) {
     const { timeout, signal } = checkOptions(options, ['timeout', 'signal'])
-    const fields = { peer: member, timeout_ms: milliseconds('timeout', timeout) }
-    return (await this.#request('ping', fields, signal)).round_trip_ms
+    const fields = { peer: member }
+    if (timeout === undefined) return (await this.#request('ping', fields, signal)).round_trip_ms
+    return (await this.#wait('ping', fields, options)).round_trip_ms
   }
 
   // Keys
@@ -202,11 +202,11 @@ class Node extends EventEmitter {
     const ttl = milliseconds('ttl', checkOptions(options, ['ttl', 'signal']).ttl)
     const json = jsonOf(key, value)
     const fields = { key, value: new Json(json), ttl_ms: ttl, restorable: this.#isAttached }
-    this.#deferred.delete(key)
     // A busy process reads the reply late, which must not extend the TTL.
     const remember = ({ stamp }, sentAt) =>
       this.#keys?.set(key, json, { stamp, expiry: sentAt + (ttl ?? Infinity) })
-    return (await this.#request('set', fields, options.signal, remember)).version
+    const send = () => this.#request('set', fields, options.signal, remember)
+    return (await this.#unconfirmed.overwrite([key], send)).version
   }
 
   async announce(key, value, options = {}) {
@@ -217,16 +217,13 @@ class Node extends EventEmitter {
   }
 
   async #announce(key, json, signal) {
-    this.#deferred.delete(key)
     const fields = { key, value: new Json(json) }
     const remember = ({ stamp }) => this.#keys.set(key, json, { stamp, announced: true })
-    try {
-      return (await this.#request('announce', fields, signal, remember)).version
-    } catch (error) {
-      if (!this.#canDoWithout(error)) throw error
-      this.#deferred.set(key, json)
-      return 0
-    }
+    const reply = await this.#unconfirmed.announce(key, json, {
+      send: () => this.#request('announce', fields, signal, remember),
+      isOutage: (error) => this.#canDoWithout(error),
+    })
+    return reply?.version ?? 0
   }
 
   async update(changes, options = {}) {
@@ -234,15 +231,17 @@ class Node extends EventEmitter {
     const entries = entriesOf('set', set).map(([key, value]) => [key, jsonOf(key, value)])
     const copy = objectOf(Object.fromEntries(entries.map(([key, json]) => [key, new Json(json)])))
     const fields = { set: copy, delete: deleted, restorable: this.#isAttached }
-    for (const key of Object.keys(set).concat(deleted)) this.#deferred.delete(key)
-    await this.#request('update', fields, signalOf(options), ({ stamp }) => {
+    for (const key of [].concat(deleted)) this.#unconfirmed.delete(key)
+    const remember = ({ stamp }) => {
       for (const key of deleted) this.#keys?.delete(key)
       for (const [key, json] of entries) this.#keys?.set(key, json, { stamp })
-    })
+    }
+    const send = () => this.#request('update', fields, signalOf(options), remember)
+    await this.#unconfirmed.overwrite(Object.keys(set), send)
   }
 
   async delete(key, options = {}) {
-    this.#deferred.delete(key)
+    this.#unconfirmed.delete(key)
     const forget = () => this.#keys?.delete(key)
     await this.#request('delete', { key }, signalOf(options), forget)
   }
@@ -308,11 +307,12 @@ class Node extends EventEmitter {
   async #subscribeToTopic(queue, signal) {
     const stream = this.#stream(queue, signal)
     const confirmed = stream.confirmed()
-    let isWaiting = this.#isAttached
+    const done = new AbortController()
+    const options = { signal: done.signal }
     // The stream would wait forever. Only the node's own connection knows about outages.
     const failInOutage = async () => {
-      while (isWaiting) {
-        if ((await this.health()) === 'joining') await this.services()
+      while (this.#isAttached && !done.signal.aborted) {
+        if ((await this.health(options)) === 'joining') await this.services(options)
         await sleep(RECHECK_MS, undefined, { ref: false })
       }
       return confirmed
@@ -326,7 +326,7 @@ class Node extends EventEmitter {
       }
       queue.hasBegun = true
     } finally {
-      isWaiting = false
+      done.abort()
     }
     return stream
   }
@@ -347,7 +347,8 @@ class Node extends EventEmitter {
 
   #announceDeferred() {
     if (this.#leaving) return
-    for (const [key, json] of [...this.#deferred]) {
+    for (const [key, json] of this.#unconfirmed.due) {
+      this.#unconfirmed.delete(key)
       const warn = ({ message }) => process.emitWarning(`cannot announce ${key}: ${message}`)
       this.#announce(key, json).catch(warn)
     }
@@ -548,6 +549,11 @@ class Node extends EventEmitter {
     if (this.#isAttached) await this.#writes.finished(deadline).catch(unless('ABORT_ERR'))
     await this.#link.close()
     this.#hasLeft = true
+    // The application may keep this object.
+    this.#keys &&= new OwnKeys()
+    this.#unconfirmed = new Unconfirmed()
+    this.#copy = new Copy()
+    this.#actions = new Actions(this.#calls)
     const problem = this.#agent?.leaveProblem
     if (['not_replicated', 'not_saved'].includes(problem?.code)) throw problem
   }

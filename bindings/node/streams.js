@@ -153,7 +153,8 @@ class View {
   add({ event, ...entry }, _agent, line) {
     if (event === 'synced') this.isSynced = true
     if (event !== 'change') return
-    const id = `${entry.peer} ${entry.key}`
+    // A member with another name may take over the address.
+    const id = JSON.stringify([entry.peer, entry.name, entry.key])
     const isRemoved = entry.change === 'removed'
     if (isRemoved) this.#known.delete(id)
     else this.#known.set(id, line)

@@ -288,6 +288,7 @@ test('a pre-shared key encrypts, and is not visible to other users', async (t) =
   await start(reader)
   owner.setLocalState('a', 'b')
   await untilValue(reader, owner, 'a', 'b')
+  await until('the owner has a peer', () => owner.allPeers().length > 0)
   assert.deepEqual(owner.allPeers(), [reader.peer_name])
   for (const stranger of strangers) assert.deepEqual(stranger.allPeers(), [])
   assert.throws(() => (owner.presharedKey = 'late'), /before start/)
