@@ -37,6 +37,13 @@ impl Member {
         Ok(Task::new(host::Task::start(move || work(&service))?))
     }
 
+    fn wait(
+        &self,
+        work: impl FnOnce(&Service, &dyn Fn() -> bool) -> Result<String> + Send + 'static,
+    ) -> Result<Task> {
+        Ok(Task::wait(self.with(Service::clone)?, work)?)
+    }
+
     fn shared(&self) -> Result<SharedKeys> {
         Ok(self.with(|it| SharedKeys::new(it.node()))??)
     }
@@ -187,13 +194,15 @@ impl Member {
     ) -> Result<Option<Task>> {
         let value = value_from_json(value)?;
         let options = SetOptions::new().ttl(ttl.map(Duration::from_millis));
+        let service = self.with(Service::clone)?;
         let write = self.shared_if_readable()?.set_with(key, value, options)?;
-        wait.then(|| replicated(write, timeout)).transpose()
+        wait.then(|| replicated(service, write, timeout)).transpose()
     }
 
     fn shared_delete(&self, key: &str, wait: bool, timeout: u64) -> Result<Option<Task>> {
+        let service = self.with(Service::clone)?;
         let write = self.shared_if_readable()?.delete(key)?;
-        wait.then(|| replicated(write, timeout)).transpose()
+        wait.then(|| replicated(service, write, timeout)).transpose()
     }
 
     fn shared_get(&self, py: Python<'_>, key: &str) -> PyResult<Py<PyAny>> {
@@ -263,30 +272,29 @@ impl Member {
 
     fn wait_for(&self, pattern: &str, timeout: u64) -> Result<Task> {
         let message = service::message(pattern, None)?;
-        self.soon(move |service| match service.wait_for(message, Duration::from_millis(timeout)) {
-            Err(ActError::NotFound { .. }) => Ok(r#"{"found":false}"#.to_owned()),
-            found => Ok(found.map(|()| r#"{"found":true}"#.to_owned())?),
+        self.wait(move |service, is_canceled| {
+            match service.wait_for_unless(message, Duration::from_millis(timeout), is_canceled) {
+                Err(ActError::NotFound { .. }) => Ok(r#"{"found":false}"#.to_owned()),
+                found => Ok(found.map(|()| r#"{"found":true}"#.to_owned())?),
+            }
         })
     }
 
     fn wait_joined(&self, timeout: u64) -> Result<Task> {
-        self.soon(move |service| {
-            service.wait_joined(Duration::from_millis(timeout))?;
-            Ok(joined(service))
-        })
+        self.join(Vec::new(), timeout)
     }
 
     fn wait_readable(&self, timeout: u64) -> Result<Task> {
         let shared = self.shared()?;
-        self.soon(move |service| {
-            shared.wait_readable(Duration::from_millis(timeout))?;
+        self.wait(move |service, is_canceled| {
+            shared.wait_readable_unless(Duration::from_millis(timeout), is_canceled)?;
             Ok(joined(service))
         })
     }
 
     fn join(&self, seeds: Vec<String>, timeout: u64) -> Result<Task> {
-        self.soon(move |service| {
-            service.node().join(seeds, Duration::from_millis(timeout))?;
+        self.wait(move |service, is_canceled| {
+            service.node().join_unless(&seeds, Duration::from_millis(timeout), is_canceled)?;
             service.wait_joined(Duration::ZERO)?;
             Ok(joined(service))
         })
@@ -294,12 +302,12 @@ impl Member {
 
     fn ping(&self, member: &str, timeout: u64) -> Result<Task> {
         let member = Name::from(member);
-        self.soon(move |service| {
+        self.wait(move |service, is_canceled| {
             let timeout = Duration::from_millis(timeout);
             if Read::Member(&member).check(service.node()).is_err() {
-                service.wait_joined(timeout)?;
+                service.node().join_unless(&[], timeout, is_canceled)?;
             }
-            let round_trip = service.node().ping(member, timeout)?;
+            let round_trip = service.node().ping_unless(member, timeout, is_canceled)?;
             Ok(format!("{{\"round_trip_ms\":{}}}", round_trip.as_secs_f64() * 1e3))
         })
     }
@@ -330,13 +338,13 @@ fn joined(service: &Service) -> String {
 }
 
 /// Replies once another member has a copy of the write.
-fn replicated(write: SharedWrite, timeout: u64) -> Result<Task> {
-    let waiting = host::Task::start(move || {
-        write.wait_replicated(Duration::from_millis(timeout))?;
+fn replicated(service: Service, write: SharedWrite, timeout: u64) -> Result<Task> {
+    let waiting = Task::wait(service, move |_, is_canceled| {
+        write.wait_replicated_unless(Duration::from_millis(timeout), is_canceled)?;
         Ok("{}".to_owned())
     });
     // The write stands, so this must not look like a failure to write.
-    waiting.map(Task::new).map_err(|error| {
+    waiting.map_err(|error| {
         Problem::new(
             "not_replicated",
             format!("the key is written, but this node cannot wait for a copy: {error}"),

@@ -1,6 +1,6 @@
 //! The streams that Python waits for: events, changes, messages, calls and log messages.
 
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, RawFd};
 use std::time::Duration;
 
 use grapevine::{Delivery, Pollable, RecvTimeoutError, SharedEntry, Subscription, Watch};
@@ -18,6 +18,19 @@ pub(crate) enum Kind {
     Messages(Pollable<Subscription<Delivery>>),
     Calls(Pollable<Inbox>),
     Log(Pollable<Subscription<LogLine>>),
+}
+
+impl AsFd for Kind {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match self {
+            Kind::Events(source) => source.as_fd(),
+            Kind::Changes(source) => source.as_fd(),
+            Kind::SharedChanges(source) => source.as_fd(),
+            Kind::Messages(source) => source.as_fd(),
+            Kind::Calls(source) => source.as_fd(),
+            Kind::Log(source) => source.as_fd(),
+        }
+    }
 }
 
 #[pyclass(frozen, module = "grapevine._native")]
@@ -39,14 +52,12 @@ impl Source {
 #[pymethods]
 impl Source {
     fn fileno(&self) -> Result<RawFd> {
-        Ok(match &*self.0.get()? {
-            Kind::Events(source) => source.as_raw_fd(),
-            Kind::Changes(source) => source.as_raw_fd(),
-            Kind::SharedChanges(source) => source.as_raw_fd(),
-            Kind::Messages(source) => source.as_raw_fd(),
-            Kind::Calls(source) => source.as_raw_fd(),
-            Kind::Log(source) => source.as_raw_fd(),
-        })
+        Ok(self.0.get()?.as_fd().as_raw_fd())
+    }
+
+    /// Returns a copy of the descriptor, which the caller has to close.
+    fn duplicate(&self) -> PyResult<RawFd> {
+        Ok(self.0.get()?.as_fd().try_clone_to_owned()?.into_raw_fd())
     }
 
     /// Returns the next item if one is available. Fails with `stopped` after the last one.

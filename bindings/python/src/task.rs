@@ -1,12 +1,14 @@
 //! Calls and waits in progress. A crowd of them shares one descriptor.
 
 use std::os::fd::{AsRawFd, RawFd};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use grapevine::support::PollSignal;
 use grapevine::{Error, Pollable};
 use grapevine_embed::host;
+use grapevine_service::Service;
 use pyo3::exceptions::{PyRecursionError, PyValueError};
 use pyo3::prelude::*;
 
@@ -19,11 +21,30 @@ pub(crate) struct Task {
     running: Owned<host::Task<Result<String>>>,
     /// Kept, because several threads or coroutines may wait for one call.
     reply: OnceLock<Result<String>>,
+    /// `None` for work that goes on after a close.
+    wait: Option<Owned<Wait>>,
+}
+
+struct Wait {
+    service: Service,
+    is_canceled: Arc<AtomicBool>,
 }
 
 impl Task {
     pub(crate) fn new(running: host::Task<Result<String>>) -> Task {
-        Task { running: Owned::new(running), reply: OnceLock::new() }
+        Task { running: Owned::new(running), reply: OnceLock::new(), wait: None }
+    }
+
+    /// Starts a wait that ends when the task is closed, which its second argument tells it.
+    pub(crate) fn wait(
+        service: Service,
+        work: impl FnOnce(&Service, &dyn Fn() -> bool) -> Result<String> + Send + 'static,
+    ) -> std::io::Result<Task> {
+        let is_canceled = Arc::new(AtomicBool::new(false));
+        let wait = Wait { service: service.clone(), is_canceled: is_canceled.clone() };
+        let running =
+            host::Task::start(move || work(&service, &|| is_canceled.load(Ordering::SeqCst)))?;
+        Ok(Task { wait: Some(Owned::new(wait)), ..Task::new(running) })
     }
 }
 
@@ -46,7 +67,11 @@ impl Task {
     }
 
     fn close(&self) {
-        self.running.close();
+        let is_running = self.running.close().is_some_and(|task| !task.has_ended());
+        if let Some(wait) = self.wait.as_ref().and_then(Owned::close).filter(|_| is_running) {
+            wait.is_canceled.store(true, Ordering::SeqCst);
+            wait.service.wake_waiters();
+        }
     }
 }
 

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import copy
 import enum
 import itertools
 import json
 import math
 import os
-import socket
+import sys
 import threading
 import time
 import weakref
@@ -23,12 +24,13 @@ from typing import Any, Callable, NamedTuple, TypeVar
 from . import _native
 from ._copy import Copy
 from ._forks import check_thread_is_safe, is_before_uwsgi_fork, not_for_children, notice_fork
-from ._forks import warn_if_threads_stall
+from ._forks import unshared_pair
 from ._link import LINE_BYTES, RETRY, Connection, Link, Request, check_access, ended, fields
+from ._log import log
 from ._outages import MainLink
-from ._types import Entry, Error, entry_of, log, milliseconds, reported
+from ._types import Entry, Error, entry_of, milliseconds, reported
 from ._values import dumps
-from ._waiting import Reply, Steps, start_thread, take
+from ._waiting import Reply, Steps, take
 
 # How many items and bytes are buffered here. The rest stay in the agent's own bounded queue.
 WAITING = 1024
@@ -89,6 +91,7 @@ class CallRequest(Request):
     """A call. However often it is sent, it keeps its first deadline."""
 
     is_work = True
+    is_cancelable = False
 
     def __init__(self, text: str, timeout: float, idempotent: bool, parent: Ticket | None) -> None:
         super().__init__(text, timeout + REPLY_TIME)
@@ -116,12 +119,8 @@ class CallRequest(Request):
         return reported("action_timeout", text, not_run=self.not_run)
 
 
-class WriteRequest(Request):
-    """A shared write or a message. Sent twice, it could undo a later write, or arrive twice."""
-
-    is_work = True
-    is_repeatable = False
-    if_lost = "the request may have taken effect"
+class WaitRequest(Request):
+    """A request that waits in the agent. A restarted agent only gets the time that is left."""
 
     def __init__(self, text: str, timeout_ms: int, reply_time: float) -> None:
         super().__init__(text, timeout_ms / 1000 + reply_time)
@@ -130,6 +129,14 @@ class WriteRequest(Request):
     def format(self) -> str:
         left = max(self._deadline - time.monotonic(), 0)
         return f'{self.text},"timeout_ms":{milliseconds(left)}'
+
+
+class WriteRequest(WaitRequest):
+    """A shared write or a message. Sent twice, it could undo a later write, or arrive twice."""
+
+    is_work = True
+    is_repeatable = False
+    if_lost = "the request may have taken effect"
 
     def is_for_next_agent(self, error: Error) -> bool:
         return error.code == "stopped" and error.not_run
@@ -170,7 +177,7 @@ class Feed:
         self._is_readable = False
         self._ended: str | None = None
         self._is_confirmed = is_deferred
-        self._reader, self._writer = socket.socketpair()
+        self._reader, self._writer = unshared_pair()
         not_for_children.add(self)
         self._link = Link(
             agent.locate, agent.timeout, self._greet, self._receive, on_refusal=self._refused
@@ -192,6 +199,11 @@ class Feed:
             self._update_descriptor()
             return self._reader.fileno()
 
+    def duplicate(self) -> int:
+        notice_fork()
+        with self._changed:
+            return os.dup(self.fileno())
+
     def wait(self, timeout: float) -> None:
         with self._arrived:
             if not self._items and not self._ended and not self._refusal:
@@ -204,7 +216,7 @@ class Feed:
             if not self._items:
                 if self._refusal:
                     self._link.close()
-                    raise self._refusal
+                    raise copy.copy(self._refusal)
                 return None
             item = self._items.popleft()
             self._bytes -= item.pop(LINE_BYTES, 0)
@@ -397,6 +409,7 @@ class CallFeed(Feed):
         text = fields("withdraw", linger_ms=LINGER_MS, timeout_ms=timeout)
         request = Request(text, timeout / 1000 + REPLY_TIME, self._confirm_withdrawal)
         request.is_repeatable = False
+        request.is_cancelable = False
         # A shutdown begins with such a request, so it notices a frozen agent.
         request.is_prompt = timeout == 0
         return self._link.submit(request)
@@ -500,7 +513,7 @@ class Agent:
         self, control: str | os.PathLike[str] | None, timeout: float, is_required: bool
     ) -> None:
         notice_fork()
-        warn_if_threads_stall()
+        _warn_if_threads_stall()
         self._control = os.path.abspath(control or _native.default_control())
         check_access(self._control)
         self._is_searching = not control
@@ -581,11 +594,7 @@ class Agent:
             if subscription := reference():
                 subscription.report_outage()
         text = "%s; until then, requests fail at once, and shared keys may be out of date"
-        if is_before_uwsgi_fork():
-            return log.warning(text, problem)
-        # A log handler may use the node, which needs this thread.
-        with contextlib.suppress(RuntimeError):
-            start_thread(log.warning, text, problem)
+        log.warn_soon(text, problem)
 
     def identity(self) -> tuple[str, str]:
         reply = self._ask(fields("health"))
@@ -738,13 +747,13 @@ class Agent:
             answer()
 
     def wait_for(self, pattern: str, timeout: int) -> Reply:
-        return self._soon(fields("wait_for", message=pattern, timeout_ms=timeout), timeout)
+        return self._wait(fields("wait_for", message=pattern), timeout)
 
     def wait_joined(self, timeout: int) -> Reply:
-        return self._soon(fields("wait_joined", timeout_ms=timeout), timeout)
+        return self._wait(fields("wait_joined"), timeout)
 
     def join(self, seeds: Sequence[str], timeout: int) -> Reply:
-        return self._soon(fields("join", seeds=seeds, timeout_ms=timeout), timeout)
+        return self._wait(fields("join", seeds=seeds), timeout)
 
     def ping(self, member: str, timeout: int) -> Reply:
         # The agent may wait for its join first, and then for the answer.
@@ -835,6 +844,9 @@ class Agent:
     def _soon(self, text: str, wait_ms: int) -> Reply:
         return self._link().submit(Request(text, wait_ms / 1000 + self.reply_time))
 
+    def _wait(self, text: str, timeout_ms: int) -> Reply:
+        return self._link().submit(WaitRequest(text, timeout_ms, self.reply_time))
+
     def _once(self, text: str, timeout_ms: int) -> Reply:
         return self._submit_work(WriteRequest(text, timeout_ms, self.reply_time))
 
@@ -855,9 +867,17 @@ class Agent:
     ) -> None:
         check_thread_is_safe()
         notice_fork()
-        for key, _ in changes:
-            self._deferred.pop(key, None)
-        take(self._submit_work(self._write_request(text, changes, ttl, is_announced)))
+        replaced = {}
+        for key, value in changes:
+            if (deferred := self._deferred.pop(key, None)) and value is not None:
+                replaced[key] = deferred
+        try:
+            take(self._submit_work(self._write_request(text, changes, ttl, is_announced)))
+        except Error as error:
+            if error.not_run:
+                for key, deferred in replaced.items():
+                    self._deferred.setdefault(key, deferred)
+            raise
 
     def _announce_now(self, key: str, value: str) -> None:
         """Sends a deferred announcement. Nobody is waiting for it, so it logs its error."""
@@ -915,6 +935,14 @@ class Agent:
         alive = [(key, own) for key, own in self._own.items() if own.expires > now]
         for _, keys in itertools.groupby(alive, lambda pair: pair[1].stamp):
             yield ",".join(entry(key, own) for key, own in keys)
+
+
+def _warn_if_threads_stall() -> None:
+    if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
+        log.warning(
+            "uWSGI runs Grapevine's threads only during requests, so streams and shared keys can "
+            "lag; set `enable-threads`"
+        )
 
 
 def _in_parts(do: str, entries: Iterable[str]) -> Iterator[str]:

@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
+import contextlib
+import logging  # noqa: F401 (its fork hooks have to be registered before ours)
 import os
+import socket
 import sys
 import threading
+import time
 import weakref
+from collections.abc import Iterator
 from typing import Any, Callable
 
-from ._types import log, reported
+from ._types import reported
+
+# For how many seconds a fork waits for our threads, and how often it checks.
+MAX_DELAY = 1.0
+DELAY_STEP = 0.001
 
 # Everything with an `abandon` method that a forked child must let go of. A child that kept the
 # connections would keep its parent's offers alive.
@@ -20,6 +29,10 @@ _process = os.getpid()
 # One for each process, because the parent's lock may have been held during the fork.
 _locks: dict[int, threading.RLock] = {}
 _is_cleaning_up = False
+_sockets: weakref.WeakKeyDictionary[socket.socket, os.stat_result] = weakref.WeakKeyDictionary()
+# The threads that are about to fork, and the threads that they wait for.
+_forking: set[int] = set()
+_delaying: dict[object, int] = {}
 
 
 def notice_fork() -> None:
@@ -32,6 +45,9 @@ def notice_fork() -> None:
             return
         _is_cleaning_up = True
         try:
+            _forking.clear()
+            _delaying.clear()
+            _close_inherited_sockets()
             for inherited in list(not_for_children):
                 inherited.abandon()
             for callback in in_child:
@@ -41,12 +57,42 @@ def notice_fork() -> None:
             _is_cleaning_up = False
 
 
-def warn_of_inherited_streams() -> None:
-    log.warning(
-        "a watch or subscription that is opened before a fork delivers nothing to the child; open "
-        "it in each worker instead, for example in gunicorn's `post_worker_init`, uWSGI's "
-        "`postfork` or Celery's `worker_process_init`"
-    )
+def unshared(opened: socket.socket) -> socket.socket:
+    """Makes a forked child let go of this socket."""
+    _sockets[opened] = os.fstat(opened.fileno())
+    return opened
+
+
+def unshared_pair() -> tuple[socket.socket, socket.socket]:
+    reader, writer = socket.socketpair()
+    return unshared(reader), unshared(writer)
+
+
+@contextlib.contextmanager
+def delaying_forks() -> Iterator[None]:
+    """For work under a lock that would stay locked in a child, such as a file's or a module's."""
+    work = object()
+    thread = threading.get_ident()
+    is_nested = thread in _delaying.copy().values()
+    end = time.monotonic() + MAX_DELAY
+    try:
+        _delaying[work] = thread
+        while _forking - {thread} and not is_nested and time.monotonic() < end:
+            _delaying.pop(work, None)
+            time.sleep(DELAY_STEP)
+            _delaying[work] = thread
+        yield
+    finally:
+        _delaying.pop(work, None)
+
+
+def wait_for_threads() -> None:
+    """Waits until no other thread is in `delaying_forks`. Work that is stuck delays only once."""
+    end = time.monotonic() + MAX_DELAY
+    while set(_delaying.copy().values()) - {threading.get_ident()}:
+        if time.monotonic() >= end:
+            return _delaying.clear()
+        time.sleep(DELAY_STEP)
 
 
 def is_before_uwsgi_fork() -> bool:
@@ -71,12 +117,25 @@ def check_thread_is_safe() -> None:
         raise reported("forked", text, not_run=True)
 
 
-def warn_if_threads_stall() -> None:
-    if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
-        log.warning(
-            "uWSGI runs Grapevine's threads only during requests, so streams and shared keys can "
-            "lag; set `enable-threads`"
-        )
+def _close_inherited_sockets() -> None:
+    """If we notice the fork late, a daemon may have closed them and reused their numbers."""
+    for inherited, identity in list(_sockets.items()):
+        with contextlib.suppress(OSError):
+            if os.path.samestat(os.fstat(inherited.fileno()), identity):
+                inherited.close()
+        if inherited.fileno() >= 0:
+            inherited.detach()
+    _sockets.clear()
 
 
-os.register_at_fork(after_in_child=notice_fork)
+def _before_fork() -> None:
+    _forking.add(threading.get_ident())
+    wait_for_threads()
+
+
+def _after_fork() -> None:
+    _forking.discard(threading.get_ident())
+
+
+# These run in reverse order before a fork, and ours must not wait while `logging` holds its lock.
+os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=notice_fork)

@@ -1,8 +1,8 @@
 """A connection to the agent that carries many requests at once, and that survives a restart.
 
 One thread owns each connection: it connects, writes, reads and enforces deadlines. Other threads
-only append to a queue and wake it. They hold no lock and never block on the socket, so neither a
-stopped agent nor a KeyboardInterrupt can get in the way of another request.
+only append to a queue and wake it. They never block on the socket, so neither a stopped agent nor a
+KeyboardInterrupt can get in the way of another request.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ import time
 from collections.abc import Iterable
 from typing import Any, Callable
 
-from ._forks import is_before_uwsgi_fork, not_for_children
+from ._forks import is_before_uwsgi_fork, not_for_children, unshared, unshared_pair
+from ._log import log
 from ._native import check_control
-from ._types import Error, error_of, log, reported
+from ._types import Error, error_of, reported
 from ._values import dumps, loads
 from ._waiting import STEP, Reply, start_thread
 
@@ -68,6 +69,8 @@ class Request(Reply):
     # What it means if the agent goes away with a request that is not repeatable.
     if_lost = "the action may have run"
     is_message = False
+    # Whether it ends when nobody waits for it anymore.
+    is_cancelable = True
     # Whether it is a call, a write or a message, which a leave has to wait for.
     is_work = False
     # Whether a healthy agent replies right away, so that silence means trouble.
@@ -88,10 +91,18 @@ class Request(Reply):
         # Whether an agent may have the request now, and whether an earlier agent may have run it.
         self.is_sent = False
         self.was_lost = False
+        self.is_canceled = False
+        self.link: Link | None = None
+        self.number = 0
 
     @property
     def not_run(self) -> bool:
         return not (self.is_sent or self.was_lost)
+
+    def close(self) -> None:
+        super().close()
+        if self.is_cancelable and self.link and not self._outcomes:
+            self.link.cancel(self)
 
     def format(self) -> str | None:
         """Returns the fields right before they are sent, or None if it is too late for that."""
@@ -118,7 +129,9 @@ class Connection:
         self.output = memoryview(b"")
         # Lines whose replies nobody waits for. They mean nothing to another agent.
         self.notes: collections.deque[str] = collections.deque()
-        self.socket = socket.socket(socket.AF_UNIX)
+        # The `on_reply` of each request that has timed out, but may still take effect.
+        self.overdue: dict[int, Callable[[Any], None]] = {}
+        self.socket = unshared(socket.socket(socket.AF_UNIX))
         try:
             self.socket.setblocking(False)
             self.socket.connect(path)
@@ -170,8 +183,11 @@ class Link:
         self._prompt: set[int] = set()
         self._publishing: set[int] = set()
         self._held_messages: collections.deque[int] = collections.deque()
+        self._canceled: collections.deque[Request] = collections.deque()
         self._next_expiry = math.inf
-        self._woken, self._waker = socket.socketpair()
+        # Keeps the waker from being closed, and its number reused, just as a thread writes to it.
+        self._waking = threading.RLock()
+        self._woken, self._waker = unshared_pair()
         self._woken.setblocking(False)
         self._waker.setblocking(False)
         not_for_children.add(self)
@@ -184,10 +200,13 @@ class Link:
     def submit(self, request: Request) -> Request:
         # Messages leave some room for other requests.
         limit = MAX_REQUESTS - 1024 if request.is_message else MAX_REQUESTS
-        if len(self._requests) + len(self._submitted) >= limit and not request.is_prompt:
+        connection = self.connection
+        overdue = len(connection.overdue) if connection else 0
+        if len(self._requests) + len(self._submitted) + overdue >= limit and not request.is_prompt:
             text = f"{limit} requests are already waiting for the agent; try again later"
             request.finish(reported("overloaded", text, not_run=True))
             return request
+        request.link = self
         self._submitted.append(request)
         self._wake()
         if not self._thread:
@@ -195,6 +214,11 @@ class Link:
         if self._ended:
             request.finish(ended(self._ended, not_run=False))
         return request
+
+    def cancel(self, request: Request) -> None:
+        request.is_canceled = True
+        self._canceled.append(request)
+        self._wake()
 
     def note(self, connection: Connection, text: str) -> None:
         """Sends a request over this connection only, and ignores the reply."""
@@ -223,12 +247,13 @@ class Link:
 
     def abandon(self) -> None:
         self._ended = "forked"
+        self._waking = threading.RLock()
         for request in self.requests():
             request.abandon(ended("forked", not_run=False))
         self._close_sockets()
 
     def _wake(self) -> None:
-        with contextlib.suppress(OSError):
+        with self._waking, contextlib.suppress(OSError):
             self._waker.send(b"1")
 
     def _drive(self, request: Request) -> None:
@@ -269,7 +294,8 @@ class Link:
     def _close_sockets(self) -> None:
         if self.connection:
             self.connection.close()
-        self._waker.close()
+        with self._waking:
+            self._waker.close()
         self._woken.close()
 
     def _connect(self) -> None:
@@ -286,6 +312,7 @@ class Link:
         while self._submitted:
             request = self._submitted[0]
             number = next(self._ids)
+            request.number = number
             self._requests[number] = request
             self._submitted.popleft()
             if request.is_prompt:
@@ -295,6 +322,16 @@ class Link:
             (self._held_messages if request.is_message else self._unsent).append(number)
             self._release_messages()
         self._release_messages()
+
+    def _end_canceled(self) -> None:
+        while self._canceled:
+            request = self._canceled.popleft()
+            if self.connection and request.is_sent:
+                # No request has this ID, so the reply is ignored.
+                self.connection.notes.append(fields("cancel", id=0, request=request.number))
+            else:
+                request.expires = 0
+                self._next_expiry = 0
 
     def _release_messages(self) -> None:
         if time.monotonic() >= self.publishes_until:
@@ -306,6 +343,7 @@ class Link:
     def _exchange(self) -> None:
         """Writes what it can, waits for something to happen, and reads."""
         self._accept()
+        self._end_canceled()
         connection = self.connection
         poll = select.poll()
         poll.register(self._woken, select.POLLIN)
@@ -350,7 +388,7 @@ class Link:
         """A request stays unsent, and certain not to run, until the socket takes some of it."""
         number = self._unsent[0]
         request = self._requests.get(number)
-        if request and (text := request.format()):
+        if request and not request.is_canceled and (text := request.format()):
             line = memoryview(f'{{"id":{number},{text}}}\n'.encode())
             request.sent_at = time.monotonic()
             connection.output = line[connection.socket.send(line) :]
@@ -384,6 +422,8 @@ class Link:
             self._on_event(form, connection)
         elif form.get("id") in self._requests:
             self._reply(form)
+        elif on_reply := connection.overdue.pop(form.get("id"), None):
+            on_reply(form)
         elif problem and form.get("id") is None:
             if problem["code"] not in ("unknown_call", "stopped"):
                 self._refused(error_of(problem))
@@ -490,6 +530,8 @@ class Link:
 
     def _give_up(self, number: int) -> None:
         request = self._remove(number)
+        if self.connection and request.is_sent and request.on_reply:
+            self.connection.overdue[number] = request.on_reply
         error = request.timeout_error() if self.connection and not self.is_down() else None
         request.finish(error or reported("no_agent", self._describe(), not_run=request.not_run))
 

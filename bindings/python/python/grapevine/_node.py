@@ -5,7 +5,6 @@ from __future__ import annotations
 import atexit
 import contextlib
 import difflib
-import logging
 import math
 import os
 import sys
@@ -16,6 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Callable, NoReturn, TypeVar, Union
 
 from . import _agent, _forks, _native
+from ._log import log
 from ._options import CallOptions, SendOptions, Settings
 from ._order import Order
 from ._serving import (
@@ -31,10 +31,10 @@ from ._serving import (
 from ._sharing import SharedKeys, Topic
 from ._streams import Events, Pending, Waitable, Watch
 from ._types import Answer, Entry, Error, Member, Service
-from ._types import answer_of, log, member_of, milliseconds, service_of
+from ._types import answer_of, member_of, milliseconds, service_of
 from ._values import Encoder, dumps_with
-from ._waiting import TIMEOUT, Result, Steps, joined, run, run_async, start_thread, suppress_end
-from ._waiting import ENDED, source_of, take, wait_steps, waker
+from ._waiting import ENDED, TIMEOUT, LastingReply, Result, Steps, joined, run, run_async
+from ._waiting import source_of, wait_steps, waker
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -43,11 +43,10 @@ Pattern = Union[str, Mapping[str, Any]]
 Message = Union[Mapping[str, Any], None]
 Opened = TypeVar("Opened", bound=Waitable)
 
-LEVELS = {"ERROR": logging.ERROR, "WARN": logging.WARNING, "INFO": logging.INFO, "TRACE": 5}
-
 # A node runs until it is closed, like a thread, even if nothing refers to it.
 _open: set[Node] = set()
-_log: _native.Source | None = None
+# The `multiprocessing` worker that has arranged to leave at its exit.
+_worker: int | None = None
 
 
 class Node:
@@ -69,7 +68,8 @@ class Node:
 
     def __init__(self, *, encoder: Encoder | None = None, **settings: Unpack[Settings]) -> None:
         _forks.notice_fork()
-        _start_threads()
+        log.follow_library()
+        waker.start()
         self._start(_native.Member(list(_texts(settings, dumps_with(encoder)))), encoder)
 
     def _start(self, member: _native.Member | _agent.Agent, encoder: Encoder | None) -> None:
@@ -525,7 +525,12 @@ class Node:
             timeout = 5
         left = milliseconds(timeout)
         if isinstance(self._member, _native.Member):
-            yield self._member.leave(left, is_default=is_default)
+            leaving = LastingReply(self._member.leave(left, is_default=is_default))
+            leaving.listen(lambda: _open.discard(self))
+            try:
+                yield leaving
+            finally:
+                log.flush()
             return
         begun = time.monotonic()
         end = begun + timeout
@@ -567,6 +572,7 @@ class Node:
         for stream in list(self._opened):
             stream._source.close()
         _open.discard(self)
+        log.flush()
 
     def __enter__(self) -> Node:
         return self
@@ -668,32 +674,13 @@ def _filter(zone: str | None, **conditions: Any) -> dict[str, Any]:
     return given
 
 
-def _start_threads() -> None:
-    """Starts passing on the library's log and results. A node's threads never wait for the GIL."""
-    global _log
-    if _log is None:
-        names = [name for name in list(log.manager.loggerDict) if name.split(".")[0] == log.name]
-        _log = _native.take_log(min(logging.getLogger(name).getEffectiveLevel() for name in names))
-        start_thread(_write_log, None)
-    waker.start()
-
-
-def _write_log(timeout: float | None) -> None:
-    with suppress_end():
-        while _log and (line := take(_log, timeout)):
-            level, target, text = line
-            crate, *path = target.split("::")
-            logger = log.getChild(path[0]) if crate == log.name and path else log
-            logger.log(LEVELS.get(level, logging.DEBUG), "%s", text)
-
-
 @atexit.register
 def _leave_all() -> None:
     _forks.notice_fork()
     _let_threads_end_quietly()
-    for node in list(_open):
-        node.close()
-    _write_log(0)
+    with log.exiting():
+        for node in list(_open):
+            node.close()
 
 
 def _let_threads_end_quietly() -> None:
@@ -709,23 +696,27 @@ def _let_threads_end_quietly() -> None:
 
 def _leave_at_exit_of_worker() -> None:
     """A `multiprocessing` worker may exit without running `atexit` handlers."""
+    global _worker
     process = sys.modules.get("multiprocessing")
-    if process and process.parent_process() and len(_open) == 1:
+    if process and process.parent_process() and _worker != os.getpid():
         from multiprocessing.util import Finalize
 
+        _worker = os.getpid()
         Finalize(None, _leave_all, exitpriority=0)
 
 
 def _in_child() -> None:
-    global _log
-    _log = None
     streams = [it for node in _open for it in node._opened if not isinstance(it, Calls)]
     for node in list(_open):
         node._opened.clear()
         if not isinstance(node._member, _agent.Agent):
             _open.discard(node)
     if not all(stream._is_closed for stream in streams):
-        _forks.warn_of_inherited_streams()
+        log.warning(
+            "a watch or subscription that is opened before a fork delivers nothing to the child; "
+            "open it in each worker instead, for example in gunicorn's `post_worker_init`, uWSGI's "
+            "`postfork` or Celery's `worker_process_init`"
+        )
 
 
 _forks.in_child.append(_in_child)

@@ -6,6 +6,7 @@ import contextlib
 import contextvars
 import inspect
 import math
+import os
 import signal
 import sys
 import threading
@@ -13,8 +14,10 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Callable, NoReturn
 
+from ._forks import delaying_forks
+from ._log import log
 from ._streams import Stream
-from ._types import Error, log, milliseconds
+from ._types import Error, milliseconds
 from ._waiting import STEP, Steps, run, run_async, start_thread, suppress_end
 
 if TYPE_CHECKING:
@@ -97,7 +100,7 @@ class Call:
                 self.refuse(error.code, error.text, None, not_run)
                 return log.warning("the details of the error %s are not JSON", error.code)
         with contextlib.suppress(BaseException):
-            log.error("a call handler raised an exception", exc_info=error)
+            log.error("a call handler raised an exception", cause=error)
         with contextlib.suppress(Error):
             self.refuse("act_execute", f"{type(error).__name__}: {_printable(error)}")
 
@@ -200,6 +203,7 @@ class Calls(Stream[Call]):
                 # A context per call, so that a handler's variables don't reach the next one.
                 contextvars.Context().run(_answer, call, handler, tasks)
         tasks.close()
+        self._source.close()
 
 
 class Tasks:
@@ -207,6 +211,7 @@ class Tasks:
 
     def __init__(self, calls: Calls, limit: int, is_async: bool) -> None:
         self.loop = _running_loop()
+        self._process = os.getpid()
         self._calls = calls
         # Calling an `async def` runs none of its code. Another handler has run once it returns.
         self._is_async = is_async
@@ -236,18 +241,20 @@ class Tasks:
     def close(self) -> None:
         """Cancels any running handlers, and stops the dedicated loop if there is one."""
         self._is_closed = True
-        if self.loop:
+        # Waking the loop writes to a descriptor, which a forked child may have reused.
+        if self.loop and self._process == os.getpid():
             with contextlib.suppress(RuntimeError):
                 self.loop.call_soon_threadsafe(self._cancel_all)
 
     def _get_loop(self) -> asyncio.AbstractEventLoop:
-        import asyncio
-
         with self._starting:
             if not self.loop:
                 if self._is_closed:
                     raise RuntimeError("the offer was closed")
-                self.loop = asyncio.new_event_loop()
+                with delaying_forks():
+                    import asyncio
+
+                    self.loop = asyncio.new_event_loop()
                 self._closing = self.loop.create_future()
                 start_thread(_run_dedicated, self.loop, self._closing)
             return self.loop

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import weakref
 from collections.abc import AsyncIterator, Generator, Iterator
 from typing import Any, Callable, Generic, TypeVar
@@ -49,6 +50,7 @@ class Waitable:
 class Pending(Waitable):
     """A call in progress. Await it to get the result. Closing it doesn't cancel the call."""
 
+    # An error is copied on its way in and out, so that no traceback keeps a caller's variables.
     _outcome: Any = None
 
     def done(self) -> bool:
@@ -60,7 +62,7 @@ class Pending(Waitable):
         if not self._wait(timeout):
             raise TimeoutError("the call is still in progress")
         if isinstance(self._outcome, Error):
-            raise self._outcome
+            raise copy.copy(self._outcome)
         return self._outcome.get("result")
 
     def _wait(self, timeout: float | None) -> bool:
@@ -68,7 +70,7 @@ class Pending(Waitable):
             try:
                 self._outcome = take(self._source, timeout)
             except Error as error:
-                self._outcome = error
+                self._outcome = copy.copy(error)
         return self._outcome is not None
 
     def __await__(self) -> Generator[Any, None, Any]:
@@ -76,7 +78,7 @@ class Pending(Waitable):
             try:
                 self._outcome = yield from take_async(self._source).__await__()
             except Error as error:
-                self._outcome = error
+                self._outcome = copy.copy(error)
         return self.result()
 
 

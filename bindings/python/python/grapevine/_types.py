@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 import datetime
-import logging
 import math
 from typing import Any, NamedTuple
-
-log = logging.getLogger("grapevine")
 
 
 class Error(Exception):

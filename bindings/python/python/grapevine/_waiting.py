@@ -2,7 +2,8 @@
 
 A *source* has `take`, which never blocks, `fileno` and `close`. Threads wait for it with
 `select.poll`, which releases the GIL, is interrupted by signals, has no limit on descriptors, and
-is replaced by gevent. A source that Python itself fills has a cheaper `wait` instead.
+is replaced by gevent. A source that Python itself fills has a cheaper `wait` instead. A stream
+can be closed during a wait, so each waiter polls its own `duplicate` of the descriptor.
 
 An operation that waits is written once, as a generator of `Steps`. It yields a source or a native
 task to get its only item, or a number of seconds to sleep. `run` and `run_async` do the waiting.
@@ -11,6 +12,7 @@ task to get its only item, or a number of seconds to sleep. `run` and `run_async
 from __future__ import annotations
 
 import contextlib
+import copy
 import itertools
 import math
 import os
@@ -22,7 +24,7 @@ from collections.abc import Generator, Iterator
 from typing import Any, Callable, TypeVar
 
 from . import _native
-from ._forks import notice_fork
+from ._forks import notice_fork, unshared_pair
 from ._types import Error, milliseconds
 
 Result = TypeVar("Result")
@@ -30,12 +32,15 @@ Steps = Generator[Any, Any, Result]
 
 # How often a waiting thread checks whether another thread has closed its source.
 STEP = 1.0
-# Long waits are divided into steps of this many seconds, so that an abandoned one soon ends.
+# Long waits are divided into steps of this many seconds, because an agent limits each one.
 WAIT_STEP = 5
 # The default timeout of a wait for the cluster, in seconds.
 TIMEOUT = 10
 # How many threads may wait for a task with a descriptor of their own.
 MAX_POLLING = 16
+# How often a waiter checks its stream while the process is out of descriptors.
+BLIND_STEP = 0.02
+THREAD_NAME = "grapevine"
 ENDED = ("stopped", "closed")
 
 
@@ -46,7 +51,7 @@ class Reply:
         # Only the first outcome counts. Appending to a list needs no lock.
         self._outcomes: list[Any] = []
         self._listeners: list[Callable[[], object]] = []
-        self._reader: socket.socket | None = None
+        self._sockets: tuple[socket.socket, ...] = ()
 
     def finish(self, outcome: Any) -> None:
         self._outcomes.append(outcome)
@@ -88,18 +93,21 @@ class Reply:
     def take(self) -> Any:
         notice_fork()
         if self._outcomes and isinstance(self._outcomes[0], Error):
-            raise self._outcomes[0]
+            # A stored error must get no traceback, which would keep the caller's variables alive.
+            raise copy.copy(self._outcomes[0])
         return self._outcomes[0] if self._outcomes else None
 
     def fileno(self) -> int:
-        if not self._reader:
-            self._reader, writer = socket.socketpair()
-            self.listen(writer.close)
-        return self._reader.fileno()
+        notice_fork()
+        if not self._sockets:
+            self._sockets = unshared_pair()
+            self.listen(self._sockets[1].close)
+        return self._sockets[0].fileno()
 
     def close(self) -> None:
-        if self._reader:
-            self._reader.close()
+        notice_fork()
+        for end in self._sockets:
+            end.close()
 
 
 class TaskReply(Reply):
@@ -125,7 +133,7 @@ class TaskReply(Reply):
             try:
                 descriptor = self._try_descriptor()
                 if descriptor:
-                    return _poll(descriptor, timeout)
+                    return poll_readable(descriptor.fileno(), timeout)
             finally:
                 self._polling.remove(self)
         super().wait(timeout)
@@ -147,6 +155,13 @@ class TaskReply(Reply):
             return self._task.descriptor()
         except OSError:
             return None
+
+
+class LastingReply(TaskReply):
+    """Tells its listeners when the task has ended, even if the wait for it was canceled."""
+
+    def close(self) -> None:
+        pass
 
 
 class Waker:
@@ -177,9 +192,13 @@ class Waker:
         # Under gevent, this goes on in a forked child, and fails there.
         with contextlib.suppress(Error):
             while True:
-                for number in take(completions):
-                    if reply := self._replies.pop(number, None):
-                        reply.finish(None)
+                poll_readable(completions.fileno(), STEP)
+                for number in completions.take() or ():
+                    self._finish(number)
+
+    def _finish(self, number: int) -> None:
+        if reply := self._replies.pop(number, None):
+            reply.finish(None)
 
 
 waker = Waker()
@@ -206,19 +225,26 @@ async def take_async(source: Any) -> Any:
 
     loop = asyncio.get_running_loop()
     ready = asyncio.Event()
+    process = os.getpid()
 
     def wake() -> None:
-        with contextlib.suppress(RuntimeError):  # the loop was closed
-            loop.call_soon_threadsafe(ready.set)
+        if os.getpid() == process:
+            with contextlib.suppress(RuntimeError):  # the loop was closed
+                loop.call_soon_threadsafe(ready.set)
+
+    def unregister(descriptor: int) -> None:
+        if os.getpid() == process:
+            loop.remove_reader(descriptor)
 
     while (item := source.take()) is None:
         with contextlib.ExitStack() as waiting:
             if isinstance(source, Reply):
                 waiting.enter_context(source.listening(wake))
+            elif (descriptor := waiting.enter_context(_duplicate(source))) is None:
+                waiting.callback(loop.call_later(BLIND_STEP, ready.set).cancel)
             else:
-                descriptor = source.fileno()
                 loop.add_reader(descriptor, ready.set)
-                waiting.callback(loop.remove_reader, descriptor)
+                waiting.callback(unregister, descriptor)
                 waiting.callback(loop.call_later(STEP, ready.set).cancel)
             await ready.wait()
         ready.clear()
@@ -295,15 +321,38 @@ def start_thread(work: Callable[..., None], *arguments: Any) -> threading.Thread
         if os.getpid() != process:
             threading.Event().wait()
 
-    thread = threading.Thread(target=main, name="grapevine", daemon=True)
+    thread = threading.Thread(target=main, name=THREAD_NAME, daemon=True)
     thread.start()
     return thread
 
 
-def _poll(source: Any, timeout: float) -> None:
+def poll_readable(descriptor: int, timeout: float) -> None:
     poll = select.poll()
-    poll.register(source.fileno(), select.POLLIN)
+    poll.register(descriptor, select.POLLIN)
     poll.poll(math.ceil(timeout * 1000))
+
+
+def _poll(source: Any, timeout: float) -> None:
+    with _duplicate(source) as descriptor:
+        if descriptor is None:
+            time.sleep(min(timeout, BLIND_STEP))
+        else:
+            poll_readable(descriptor, timeout)
+
+
+@contextlib.contextmanager
+def _duplicate(source: Any) -> Iterator[int | None]:
+    """Yields a descriptor for one wait, or None if the process has run out of them."""
+    process = os.getpid()
+    descriptor = None
+    try:
+        with contextlib.suppress(OSError):
+            descriptor = source.duplicate()
+        yield descriptor
+    finally:
+        # A forked child may have reused the number.
+        if descriptor is not None and os.getpid() == process:
+            os.close(descriptor)
 
 
 def _wait(step: Any) -> Any:
