@@ -3,6 +3,7 @@
 //! The network and DNS often come up after the process does, so a node with seeds chooses again
 //! until it has met a peer.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -87,7 +88,8 @@ impl Runtime {
         if !self.read(|core, _| core.can_change_address()) {
             return;
         }
-        let Some(revision) = chooser.refresh() else { return };
+        let candidates = addresses_of_host(chooser.bound);
+        let Some(revision) = chooser.refresh(candidates) else { return };
         self.act(&mut Output::new(), |core, now, out| {
             // Held until the core is locked, so that choices take effect in order, but released
             // before the logger runs.
@@ -114,8 +116,9 @@ pub(crate) struct Chooser {
     /// The remembered peers, or the seeds from the latest `Node::join` call. They are used only if
     /// no configured seed has a route.
     extra_seeds: Vec<Seed>,
-    /// This host's usable addresses at the time of the last choice.
-    candidates: Vec<Candidate>,
+    /// This host's usable addresses at the time of the last choice. Listing them fails in a
+    /// sandbox without netlink sockets, where only the routes count.
+    candidates: io::Result<Vec<Candidate>>,
     choice: Choice,
     chosen_at: Instant,
     /// The advertised address. It is provisional if `choice` has none.
@@ -136,24 +139,28 @@ impl Chooser {
             interface: config.interface.clone(),
             seeds,
             extra_seeds: Seed::all(remembered),
-            candidates: addresses_of_host(bound)?,
+            candidates: addresses_of_host(bound),
             choice: Choice::Open,
             chosen_at: sync::now(),
             addr: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
         };
         chooser.choose();
-        if selected(&chooser.candidates, config.interface.as_deref()).len() > 1 {
+        let interface = config.interface.as_deref();
+        let listed = chooser.candidates.as_deref().ok();
+        // A route has an address, but no interface name.
+        let can_match = listed.is_some() || interface.is_none_or(|it| it.contains('/'));
+        if can_match && listed.is_none_or(|listed| selected(listed, interface).len() > 1) {
             chooser.wait_for_lookups(&config.seed_lookups);
         }
         let waiting_may_help =
-            chooser.has_seeds() && config.interface.as_deref().is_none_or(may_get_an_address);
+            chooser.has_seeds() && can_match && interface.is_none_or(may_get_an_address);
         let is_hopeless = match chooser.choice {
             Choice::Routed(_) | Choice::Only(_) => false,
             Choice::Open => !waiting_may_help,
             Choice::Ambiguous => true,
         };
         if is_hopeless {
-            return Err(no_choice(&chooser.candidates, config.interface.as_deref()));
+            return Err(no_choice(&chooser.candidates, interface));
         }
         let message = chooser.describe();
         log::log!(target: message.target, message.level, "{}", message.text);
@@ -182,10 +189,16 @@ impl Chooser {
         }
     }
 
-    /// Rechecks the host's addresses and routes, and returns what has changed.
-    fn refresh(&mut self) -> Option<Revision> {
+    /// Chooses from the host's current addresses and routes, and returns what has changed.
+    fn refresh(&mut self, candidates: io::Result<Vec<Candidate>>) -> Option<Revision> {
         let previous = self.choice;
-        self.candidates = addresses_of_host(self.bound).ok()?;
+        // A process that is out of descriptors sees neither addresses nor routes, although they
+        // are still there.
+        let had_list = self.candidates.is_ok() && !self.is_provisional();
+        if candidates.is_err() && (had_list || self.routes().is_empty()) {
+            return None;
+        }
+        self.candidates = candidates;
         self.choose();
         (self.choice != previous).then(|| Revision {
             addr: self.addr,
@@ -197,7 +210,8 @@ impl Chooser {
 
     fn choose(&mut self) {
         let routes = self.routes();
-        self.choice = choose(&self.candidates, self.interface.as_deref(), routes, self.choice.ip());
+        let candidates = self.candidates.as_deref().unwrap_or_default();
+        self.choice = choose(candidates, self.interface.as_deref(), routes, self.choice.ip());
         if let Some(ip) = self.choice.ip() {
             self.addr.set_ip(ip);
         }
@@ -252,7 +266,7 @@ impl Chooser {
             }
             Choice::Open => format!(
                 "{addr} is a provisional address, because no route to a seed is known yet; \
-                     this host has {}; will choose again when the network and DNS are up",
+                 {}; will choose again when the network and DNS are up",
                 list(&self.candidates)
             ),
             Choice::Ambiguous => {
@@ -260,8 +274,15 @@ impl Chooser {
                 format!("{addr} is a provisional address: {error}")
             }
         };
-        let level = if self.is_provisional() { Level::Warn } else { Level::Info };
+        let is_problem = self.is_provisional() && !self.awaits_lookup();
+        let level = if is_problem { Level::Warn } else { Level::Info };
         LogLine { level, target: Subject::Join.target(), text }
+    }
+
+    /// Whether a slow lookup may be all that is missing. If it fails, the join warns.
+    fn awaits_lookup(&self) -> bool {
+        let is_unresolved = |seed: &Seed| seed.addrs.is_empty() && !seed.is_this_host;
+        self.choice == Choice::Open && self.seeds.iter().any(is_unresolved)
     }
 }
 
@@ -330,11 +351,8 @@ impl Seed {
     }
 }
 
-fn addresses_of_host(bound: SocketAddr) -> Result<Vec<Candidate>, Error> {
-    let interfaces = if_addrs::get_if_addrs().map_err(|error| Error::Config {
-        setting: "advertise",
-        problem: format!("cannot list this host's addresses ({error}); set it to one of them"),
-    })?;
+fn addresses_of_host(bound: SocketAddr) -> io::Result<Vec<Candidate>> {
+    let interfaces = if_addrs::get_if_addrs()?;
     let is_usable = |ip: IpAddr| can_send(bound, ip) && can_be_advertised(ip);
     let usable = interfaces.into_iter().filter(|interface| is_usable(interface.ip()));
     Ok(usable.map(|interface| (interface.ip(), interface.name)).collect())
@@ -382,8 +400,10 @@ fn choose(
     current: Option<IpAddr>,
 ) -> Choice {
     let selected = selected(candidates, interface);
-    if interface.is_some() || routes.iter().any(is_public) {
-        routes.retain(|ip| selected.contains(ip));
+    if let Some(interface) = interface {
+        routes.retain(|ip| selected.contains(ip) || is_in_subnet(*ip, interface));
+    } else if routes.iter().any(is_public) {
+        routes.retain(is_public);
     }
     if routes.is_empty() {
         return only(selected).map_or(Choice::Open, Choice::Only);
@@ -427,25 +447,35 @@ fn may_get_an_address(interface: &str) -> bool {
 }
 
 /// The error for a host whose address the user has to choose.
-fn no_choice(candidates: &[Candidate], interface: Option<&str>) -> Error {
+fn no_choice(candidates: &io::Result<Vec<Candidate>>, interface: Option<&str>) -> Error {
     let (setting, problem) = match interface {
+        Some(name) if candidates.is_err() => {
+            ("interface", format!("cannot tell which address matches {name}"))
+        }
         Some(name) => ("interface", format!("{name} does not match exactly one address")),
         None => ("advertise", "cannot tell which address peers should use for this node".into()),
     };
-    let problem = format!(
-        "{problem}; this host has {}; set `advertise` to one of them, or `interface` to its \
-         interface or subnet",
-        list(candidates)
-    );
+    let mut problem = format!("{problem}; {}; set `advertise` to one of them", list(candidates));
+    if candidates.is_ok() {
+        problem.push_str(", or `interface` to its interface or subnet");
+    }
     Error::Config { setting, problem }
 }
 
-fn list(candidates: &[Candidate]) -> String {
+fn list(candidates: &io::Result<Vec<Candidate>>) -> String {
+    let candidates = match candidates {
+        Ok(candidates) => candidates,
+        Err(error) => {
+            return format!(
+                "cannot list this host's addresses, which needs AF_NETLINK on Linux ({error})"
+            );
+        }
+    };
     if candidates.is_empty() {
-        return "no address".to_owned();
+        return "this host has no address".to_owned();
     }
     let texts: Vec<String> = candidates.iter().map(|(ip, name)| format!("{ip} ({name})")).collect();
-    texts.join(", ")
+    format!("this host has {}", texts.join(", "))
 }
 
 /// The only IPv4 address. If there is none, the only IPv6 address.
@@ -563,9 +593,25 @@ mod tests {
     }
 
     #[test]
+    fn failure_to_list_the_addresses_does_not_change_the_choice() {
+        let failure = || Err(io::Error::other("too many open files"));
+        let mut chooser = start(&["127.0.0.1"], Some("203.0.113.0/24")).unwrap();
+        assert!(chooser.refresh(Ok(candidates(&["eth0 203.0.113.7"]))).is_some());
+        assert!(chooser.refresh(failure()).is_none());
+        assert_eq!(chooser.choice, Choice::Only(ip("203.0.113.7")));
+    }
+
+    #[test]
+    fn waiting_for_a_lookup_is_no_reason_to_warn() {
+        let level = |seed| start(&[seed], Some("203.0.113.0/24")).unwrap().describe().level;
+        assert_eq!(level("seed.invalid"), Level::Info);
+        assert_eq!(level("127.0.0.1"), Level::Warn);
+    }
+
+    #[test]
     fn error_lists_the_candidates() {
         for interface in [None, Some("eth1")] {
-            let error = no_choice(&candidates(TWO), interface).to_string();
+            let error = no_choice(&Ok(candidates(TWO)), interface).to_string();
             assert!(error.contains("172.17.0.1 (docker0), 10.0.0.7 (eth0)"), "{error}");
         }
     }

@@ -4,4 +4,6 @@ mod container;
 mod control_group;
 mod hangup;
 mod pods;
+#[cfg(target_os = "linux")]
+mod sandbox;
 mod systemd;
