@@ -117,8 +117,9 @@ impl fmt::Display for Refusal {
                  has the same `advertise`"
             }
             Refusal::BadAddress => {
-                "the message contains a member address that peers cannot reach; check \
-                 `advertise` on the sender"
+                "the message contains a member address that peers cannot reach, or only one of the \
+                 two nodes is on loopback, which a loopback seed can cause; check `seed`, `bind` \
+                 and `advertise` on both"
             }
             Refusal::OwnState => "the message claims to change this node's own map",
             Refusal::FarFuture => {

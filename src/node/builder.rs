@@ -213,9 +213,10 @@ impl Builder {
     ///
     /// `look_up` runs on a background thread, one call at a time. A call that hangs delays neither
     /// gossip nor [`Node::stop`], but it does hold up the next call, so give it a timeout. After a
-    /// few quick calls at the start, it runs every 6 s while this node is joining or the list has
-    /// no live member, and about once a minute otherwise. A listed node therefore waits 6 s longer
-    /// than other seeds before it starts a cluster, to give a running one the time to find it.
+    /// few quick calls at the start, it runs every 3 to 4 s while this node is joining or the list
+    /// has no live member, and about once a minute otherwise. By default, a listed node therefore
+    /// waits about 5 s after its first result before it starts a cluster, to give a running one the
+    /// time to find it.
     ///
     /// In a simulation, `look_up` takes no virtual time, apart from what the DNS faults add. It
     /// can't use the simulation or its nodes.

@@ -666,7 +666,8 @@ impl Joiner {
         let is_searching = cx.members.is_empty() || self.initial.is_searching();
         // The first node of a cluster may have only itself as a seed.
         if is_searching && self.has_other_seeds(cx.me()) {
-            if self.warnings.allows_once_a_minute(cx.now) {
+            let is_overdue = !self.initial.may_be_cold_start(cx.now);
+            if is_overdue && self.warnings.allows_once_a_minute(cx.now) {
                 let has_answer = !cx.members.is_empty() || seeds.iter().any(Seed::has_answered);
                 let problem = if has_answer { "still joining" } else { "no seed has answered" };
                 log_at!(cx.out, Warn, Join, "{problem}: {}; will retry", self.report(cx, None));

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 
-/// The longest time for which a result is reused while it leads to no live member.
-pub(super) const REUSE_WHILE_NEEDED: Duration = Duration::from_secs(6);
+/// The longest time for which a result is reused while it leads to no live member. This keeps
+/// the rate below twenty lookups a minute. A new cluster waits for its first lookup, this time and
+/// two intervals, all of which has to fit in the 10 s after which reads give up.
+pub(super) const REUSE_WHILE_NEEDED: Duration = Duration::from_millis(3_200);
 /// The same for routine checks. With the default interval, they are 30 to 90 s apart anyway.
 pub(super) const ROUTINE_REUSE: Duration = Duration::from_secs(30);
 const SHORTEST_REUSE: Duration = Duration::from_secs(1);
@@ -15,7 +17,9 @@ const OVERDUE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
-    first_result: Option<Instant>,
+    first_request: Option<Instant>,
+    /// When the last lookup that has finished was requested.
+    last_request: Instant,
     last_result: Instant,
     /// When the lookup that is under way was requested.
     requested: Option<Instant>,
@@ -23,10 +27,15 @@ pub(super) struct Pacing {
 
 impl Pacing {
     /// Whether the last result is too old. Its lifetime doubles up to `longest_reuse`, because
-    /// lists change most while hosts are starting.
+    /// lists change most while hosts are starting. Its age includes the time that the lookup took,
+    /// or members with a slow one would find a new seed only after it had started a cluster.
     pub(super) fn is_due(&self, now: Instant, longest_reuse: Duration) -> bool {
-        let Some(first) = self.first_result else { return true };
-        now - self.last_result >= (self.last_result - first).clamp(SHORTEST_REUSE, longest_reuse)
+        let Some(first) = self.first_request else { return true };
+        now - self.last_request >= (self.last_request - first).clamp(SHORTEST_REUSE, longest_reuse)
+    }
+
+    pub(super) fn has_recent_result(&self, now: Instant) -> bool {
+        now - self.last_result < REUSE_WHILE_NEEDED
     }
 
     pub(super) fn requested(&mut self, now: Instant) {
@@ -34,9 +43,9 @@ impl Pacing {
     }
 
     pub(super) fn finished(&mut self, now: Instant) {
-        self.first_result.get_or_insert(now);
+        self.last_request = self.requested.take().unwrap_or(now);
+        self.first_request.get_or_insert(self.last_request);
         self.last_result = now;
-        self.requested = None;
     }
 
     /// How long the current lookup has been running, if that is too long.

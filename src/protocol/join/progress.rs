@@ -161,11 +161,23 @@ impl Join {
     }
 
     /// When a running cluster should have found this node. Its members may go by an earlier result
-    /// of a paced lookup for a while.
+    /// of a paced lookup for a while. They notice that their seed is gone during that time, and
+    /// then need an interval to begin the next lookup, and another if a contact is lost.
     fn deadline(&self) -> Instant {
-        let is_paced = self.seeds.iter().any(Seed::is_paced);
-        let reuse = if is_paced { REUSE_WHILE_NEEDED } else { Duration::ZERO };
-        self.waiting_since + self.timeout() + reuse
+        let mut wait = self.timeout();
+        if self.seeds.iter().any(Seed::is_paced) {
+            wait = wait.max(REUSE_WHILE_NEEDED + (self.interval * 2).max(Duration::from_secs(1)));
+        }
+        self.waiting_since + wait
+    }
+
+    /// Whether a healthy cold start would explain why the join isn't complete: the seeds are
+    /// waiting for a running cluster, or the news that they have started one is on its way.
+    pub(super) fn may_be_cold_start(&self, now: Instant) -> bool {
+        let is_promising = |seed: &Seed| seed.is_paced() || seed.has_answered();
+        now < self.deadline() + self.interval * 2
+            && self.seeds.iter().any(is_promising)
+            && self.seeds.iter().all(|seed| seed.lookup_problem(now).is_none())
     }
 
     /// Whether a running cluster has had time to answer, or to find this node as its seed.
@@ -422,6 +434,13 @@ impl Join {
         } else if self.seeds.iter().any(Seed::has_silent_address) {
             let causes = "no node is running there, UDP is blocked, or the encryption keys differ";
             parts.push(format!("perhaps {causes}"));
+            let is_on_loopback = cx.me().socket_addr().ip().is_loopback();
+            if is_on_loopback && self.seeds.iter().any(Seed::has_silent_loopback_address) {
+                let text = "this node is on loopback, so a seed that advertises a network address \
+                            ignores it (in that case, set `seed` to that address, and `bind` to \
+                            0.0.0.0)";
+                parts.push(text.to_owned());
+            }
         }
         parts
     }

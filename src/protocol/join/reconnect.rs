@@ -93,6 +93,10 @@ impl Reconnect {
             let longest_reuse = if is_lost { REUSE_WHILE_NEEDED } else { ROUTINE_REUSE };
             if seed.needs_lookup(cx.now, longest_reuse) {
                 self.look_up_seed(cx, contacts, seed);
+                if is_lost && seed.has_recent_result(cx.now) {
+                    // The contact that followed that result may have been lost.
+                    self.contact_seed(cx, contacts, seed);
+                }
             } else if is_lost || !seed.is_paced() {
                 // A routine check can wait for a fresh result.
                 self.contact_seed(cx, contacts, seed);

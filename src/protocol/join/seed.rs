@@ -131,6 +131,11 @@ impl Seed {
         }
     }
 
+    /// Whether a paced lookup has only just finished. After a slow one, the next is already due.
+    pub(super) fn has_recent_result(&self, now: Instant) -> bool {
+        self.pacing.as_ref().is_some_and(|pacing| pacing.has_recent_result(now))
+    }
+
     /// The addresses from the last successful lookup.
     pub(super) fn addresses(&self) -> impl Iterator<Item = PeerAddr> + '_ {
         self.addresses.iter().map(|address| address.addr.into())
@@ -180,6 +185,10 @@ impl Seed {
 
     pub(super) fn has_silent_address(&self) -> bool {
         self.addresses.iter().any(|address| address.answer == Answer::Pending)
+    }
+
+    pub(super) fn has_silent_loopback_address(&self) -> bool {
+        self.addresses.iter().any(|it| it.answer == Answer::Pending && it.addr.ip().is_loopback())
     }
 
     /// Requests a lookup. Returns whether the previous one succeeded.

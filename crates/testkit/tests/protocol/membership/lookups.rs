@@ -98,6 +98,51 @@ fn only_seed_is_found_even_if_it_starts_as_soon_as_it_is_listed() {
 }
 
 #[test]
+fn cold_start_with_a_slow_lookup_is_quiet_and_fits_within_the_default_wait() {
+    for (lookup, stagger) in [(0, 0), (1_500, 1_000), (3_000, 0), (3_000, 300), (3_000, 2_700)] {
+        let sim = &checked_sim(stagger);
+        sim.engine().record();
+        sim.set_dns_faults(DnsFaults::NONE.with_delay(ms(lookup)));
+        // The second node isn't listed.
+        let inventory = Inventory::of(&[0, 2, 3]);
+        let mut nodes = vec![sim.start(inventory.node(0)).unwrap()];
+        for number in 1..4 {
+            sim.run_for(ms(stagger));
+            nodes.push(sim.start(inventory.node(number)).unwrap());
+        }
+        sim.run_for(ms(9_500 - 3 * stagger));
+        for node in &nodes {
+            assert!(node.health().is_ready(), "{}: {lookup} ms, {stagger} ms", node.addr());
+            sim.run_for(ms(stagger));
+        }
+        sim.run_for(secs(5));
+        assert!(is_whole(&nodes));
+        assert_eq!(warnings(sim), [""; 0]);
+    }
+}
+
+#[test]
+fn only_seed_is_found_despite_a_slow_lookup() {
+    for interval in [ms(200), secs(1)] {
+        for phase in 0..20 {
+            let sim = &checked_sim(phase);
+            let inventory = Inventory::of(&[0]);
+            let nodes = start_all(sim, 2, |number| inventory.node(number).interval(interval));
+            SharedKeys::new(&nodes[1]).unwrap().set("mode", "live").unwrap();
+            sim.set_dns_faults(DnsFaults::NONE.with_delay(secs(3)));
+            nodes[0].stop();
+            sim.run_for(ms(700 * phase));
+            let seed = sim.start(inventory.node(2).interval(interval)).unwrap();
+            // Every lookup that began before the seed's own misses it.
+            sim.run_for(ms(2_999));
+            inventory.list(&[2]);
+            seed.wait_joined(secs(20)).unwrap();
+            assert!(SharedKeys::new(&seed).unwrap().get("mode").is_some(), "{interval:?} {phase}");
+        }
+    }
+}
+
+#[test]
 fn sides_that_have_forgotten_each_other_meet_again() {
     let sim = &checked_sim(1);
     let inventory = Inventory::of(&[0, 1, 2, 3]);
@@ -126,7 +171,9 @@ fn lookup_that_goes_wrong_says_why_and_starts_no_cluster() {
     assert!(error_of(&panicking).contains("(it panicked)"));
     sim.set_dns_faults(DnsFaults::NONE.with_delay(10 * MINUTE));
     let hanging = sim.start(inventory.node(2)).unwrap();
-    assert!(error_of(&hanging).contains("has been running for 40 s"));
+    // That is as of the node's last step before the timeout.
+    let error = error_of(&hanging);
+    assert!(error.contains("has been running for 39 s"), "{error}");
 }
 
 #[test]
@@ -155,8 +202,8 @@ fn lookups_are_sparing_at_any_interval() {
         let sim = &checked_sim(1);
         let inventory = Inventory::of(&[0]);
         let node = sim.start(inventory.node(1).interval(interval)).unwrap();
-        assert!((10..=13).contains(&inventory.queries_in(sim, 1)));
-        assert!((9..=10).contains(&inventory.queries_in(sim, 1)));
+        assert!((15..=20).contains(&inventory.queries_in(sim, 1)));
+        assert!((15..=19).contains(&inventory.queries_in(sim, 1)));
         let _seed = sim.start(at(0).interval(interval)).unwrap();
         node.wait_joined(secs(10)).unwrap();
         assert!(in_ten_minutes.contains(&inventory.queries_in(sim, 10)));
