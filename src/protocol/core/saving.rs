@@ -37,7 +37,9 @@ impl Core {
         }
         if let Some(rest) = peers.strip_prefix(HAD_SEEDS) {
             // Its old peers only answer a node with the same seeds, and this may be a copy anyway.
-            if !self.cx.config.has_seeds() {
+            // But if it has saved neither keys nor peers, its seed may have been a mistake.
+            let has_past = saved.table.is_some() || !rest.is_empty();
+            if !self.cx.config.has_seeds() && has_past {
                 return Err(unusable(format!(
                     "its last run had seeds, but this node has none, so it would start a second \
                      cluster with old shared keys; give it the same `seed` again to rejoin, or set \

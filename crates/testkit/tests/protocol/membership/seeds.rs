@@ -41,6 +41,22 @@ fn first_node_that_is_its_own_seed_is_not_warned() {
     assert_eq!(warnings("127.0.0.1:9000"), []);
 }
 
+#[test]
+fn both_sides_name_loopback_as_a_reason_for_a_failed_join() {
+    assert!(warnings("127.0.0.1:9001")[0].1.contains("loopback"));
+    assert!(Refusal::BadAddress.to_string().contains("loopback"));
+}
+
+#[test]
+fn node_that_never_joined_can_drop_its_seed() {
+    let sim = unchecked_sim(1);
+    let builder = || at(0).cluster("shop").data_dir("data");
+    let mistaken = sim.start(builder().seed(addr(9))).unwrap();
+    sim.run_for(secs(5));
+    mistaken.stop();
+    sim.start(builder()).unwrap().wait_joined(secs(10)).unwrap();
+}
+
 /// Other hosts have other nodes at their loopback addresses.
 #[test]
 fn loopback_addresses_do_not_spread_to_other_hosts() {
