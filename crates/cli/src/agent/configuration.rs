@@ -12,6 +12,7 @@ use clap::error::ContextKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
 use grapevine::Value;
+use grapevine_embed::entry_from_text;
 use grapevine_embed::settings::{Setting, Settings};
 use grapevine_service::json::parse_typed;
 use toml::de::{DeTable, DeValue};
@@ -224,7 +225,7 @@ impl File {
 
     fn keys(&self) -> impl Iterator<Item = &str> {
         let entries = self.entries.iter().filter(|entry| entry.id == "set");
-        entries.filter_map(|entry| Some(entry.text.split_once(":=")?.0))
+        entries.filter_map(|entry| Some(entry_from_text(&entry.text).ok()?.0))
     }
 
     fn at(&self, line: usize, problem: &str) -> Failure {

@@ -124,3 +124,22 @@ fn closed_terminal_ends_the_agent() {
     seed.sees(&agent.peer, json!({"state": "left"}));
     assert_eq!(agent.process.end().status, Some(0));
 }
+
+#[test]
+fn list_of_keys_is_reloaded() {
+    if skip_without(&["setsid", "true"]) {
+        return;
+    }
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "set = ['role=web', 'rule=:=1', 'dropped=1']").unwrap();
+    let agent =
+        Agent::start_within(&DETACHED, &["--config", file.path().to_str().unwrap()], |_| ());
+    fs::write(&file, "set = ['role=db', 'rule=:=2', 'added:=1']").unwrap();
+    agent.process.signal(Signal::HUP);
+    agent.logs("reloaded");
+    let mut talk = agent.connect();
+    for (key, value) in [("role", json!("db")), ("rule", json!(":=2")), ("added", json!(1))] {
+        assert_eq!(talk.done(json!({"do": "get", "key": key}))["value"], value);
+    }
+    talk.refused("not_found", json!({"do": "get", "key": "dropped"}));
+}
