@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 
 use grapevine::{
-    Error, Event, EventFilter, EventKind, Extension, Node, Subscription, TryRecvError, Value,
+    Error, Event, EventFilter, EventKind, Extension, Node, PeerAddr, Subscription, TryRecvError,
+    Value,
 };
 
 use crate::client::directory::{Advertisement, EXTENSION, KEY, PATTERNS};
@@ -55,6 +56,27 @@ pub(super) fn configured(settings: &ServiceConfig, bound: SocketAddr) -> SocketA
     addr
 }
 
+/// Logs the address for calls, and warns if other members can't use it.
+pub(super) fn log_address(runtime: &Runtime) {
+    let Some(addr) = runtime.advertised() else { return };
+    let peer = runtime.node.addr();
+    log::info!("node {peer} accepts calls at {addr}");
+    if addr.ip().is_loopback() && !peer.socket_addr().ip().is_loopback() {
+        log::warn!(
+            "nodes on other hosts cannot call {addr}; set `advertise` to an address that they can \
+             reach"
+        );
+    }
+    // The reverse is fine, because `[::]` accepts both families.
+    if addr.is_ipv6() && runtime.addr.is_some_and(|configured| configured.is_ipv4()) {
+        log::warn!(
+            "other members cannot call {addr}, because 0.0.0.0 only accepts IPv4; set `listen` to \
+             [::]:{}",
+            addr.port()
+        );
+    }
+}
+
 /// Selects the events that can affect another node's actions.
 pub(super) fn membership() -> EventFilter {
     let kinds = [
@@ -71,7 +93,7 @@ pub(super) fn membership() -> EventFilter {
 }
 
 /// Watches other nodes' actions until this node stops or the service is closed.
-pub(super) fn watch(events: &Subscription, runtime: &Runtime) {
+pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAddr) {
     let node = &runtime.node;
     let mut published_as = None;
     runtime.directory.refresh_all(node);
@@ -83,6 +105,9 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime) {
         // If this node's address changes, we see an update to its own entry.
         let me = node.addr();
         if published_as != Some(me) {
+            if published_as.unwrap_or(started_as) != me {
+                log_address(runtime);
+            }
             published_as = Some(me);
             publish_again(runtime);
         }

@@ -112,8 +112,9 @@ impl Service {
         let watched = runtime.clone();
         let events = node.subscribe(cluster::membership());
         let (is_running, directory_ended) = bounded::<()>(0);
+        let started_as = node.addr();
         let watch = move || {
-            cluster::watch(&events, &watched);
+            cluster::watch(&events, &watched, started_as);
             drop(watched);
             drop(is_running);
         };
@@ -128,7 +129,7 @@ impl Service {
                 return Err(Error::Thread(error));
             }
         }
-        log_address(&runtime);
+        cluster::log_address(&runtime);
         let calls = bound_addr(&servers, ServerKind::Cluster).map(Listener::Calls);
         let plain = bound_addr(&servers, ServerKind::Plain).map(Listener::PlainCalls);
         let _listeners = [calls, plain].map(|listener| Some(listener?.register(node)));
@@ -601,18 +602,6 @@ pub(super) fn remove_action(runtime: &Runtime, pattern: &Pattern) -> Result<bool
 
 fn bound_addr(servers: &[Server], kind: ServerKind) -> Option<SocketAddr> {
     servers.iter().find(|server| server.kind == kind).map(|server| server.bound)
-}
-
-fn log_address(runtime: &Runtime) {
-    let Some(addr) = runtime.advertised() else { return };
-    let peer = runtime.node.addr();
-    log::info!("node {peer} accepts calls at {addr}");
-    if addr.ip().is_loopback() && !peer.socket_addr().ip().is_loopback() {
-        log::warn!(
-            "nodes on other hosts cannot call {addr}; set `advertise` to an address that they can \
-             reach"
-        );
-    }
 }
 
 fn close(runtime: &Runtime, servers: &[Server], connections: &Connections) {
