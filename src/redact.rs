@@ -8,7 +8,6 @@ const KEY_DIGITS: usize = 43;
 /// Replaces anything that looks like an encryption key, in case one was given in place of a path
 /// or another setting.
 pub fn hide_keys(text: &str) -> String {
-    let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '+' && c != '/';
     let mut shown = String::new();
     for part in text.split_inclusive(is_separator) {
         let (digits, separator) = part.split_at(part.trim_end_matches(is_separator).len());
@@ -29,8 +28,16 @@ pub fn hide_keys(text: &str) -> String {
 /// Whether a whole line of this text is an encryption key, with its padding. Hiding a key can rest
 /// on a guess, but refusing a setting can't.
 pub fn is_key(text: &str) -> bool {
-    let mut lines = text.lines().filter_map(|line| line.trim().strip_suffix('='));
-    lines.any(|digits| hide_keys(digits) == HIDDEN_KEY)
+    // The last line of wrapped Base64, as in a certificate, can have any length.
+    let mut is_continuation = false;
+    for line in text.lines().map(str::trim) {
+        let is_match = line.strip_suffix('=').is_some_and(|digits| hide_keys(digits) == HIDDEN_KEY);
+        if is_match && !is_continuation {
+            return true;
+        }
+        is_continuation = line.chars().rev().take_while(|c| !is_separator(*c)).count() > KEY_DIGITS;
+    }
+    false
 }
 
 /// Rewrites one of serde's errors without the value that caused it, which may be secret.
@@ -51,6 +58,10 @@ pub fn hide_value(text: &str) -> String {
     }
     // A type's own error can quote anything.
     "a value doesn't fit the type that it is decoded as".to_owned()
+}
+
+fn is_separator(c: char) -> bool {
+    !c.is_ascii_alphanumeric() && c != '+' && c != '/'
 }
 
 fn looks_like_key(digits: &str) -> bool {

@@ -67,8 +67,9 @@ pub fn entry_from_text(text: &str) -> Result<(&str, Value), String> {
         Some(key) => (key, value_from_json(value)),
         None if has_further_entry(value) => {
             return Err(format!(
-                "{key}=… looks like several keys, but only one fits here; give each separately (the \
-                 agent takes several --set options), or put the value in double quotes if it is one"
+                "{key}=… looks like several keys, but only one fits here; give each separately \
+                 (the agent takes several --set options), or write a single value as JSON, like \
+                 '{key}:=\"TEXT\"'"
             ));
         }
         None => (key, value_from_text(value)),
@@ -79,16 +80,16 @@ pub fn entry_from_text(text: &str) -> Result<(&str, Value), String> {
 /// Whether a value that isn't JSON or markup has another `KEY=`, as in `web,rack=3`. One that
 /// starts that way too, such as `host=db port=5432`, is a list of its own.
 fn has_further_entry(value: &str) -> bool {
-    // A URL's query is no entry.
+    // A URL's query is no entry, and Base64 ends with `=`, perhaps inside quotes or brackets.
     let is_entry = |word: &str| {
         let is_name =
             |name: &str| name.starts_with(char::is_alphanumeric) && !name.contains(['?', '&']);
-        word.split_once('=').is_some_and(|(name, _)| is_name(name))
+        let unpadded = word.trim_end_matches(['"', '\'', ')', ']', '>']).trim_end_matches('=');
+        unpadded.split_once('=').is_some_and(|(name, _)| is_name(name))
     };
     let mut words = value.split(|it: char| it.is_whitespace() || ",;".contains(it));
     !value.starts_with(['"', '[', '{', '<'])
-        // Base64 ends with `=`.
-        && !words.next().is_some_and(|word| is_entry(word.trim_end_matches('=')))
+        && !words.next().is_some_and(is_entry)
         && words.any(is_entry)
 }
 

@@ -288,6 +288,33 @@ fn addresses_are_accepted_in_any_spelling() {
 }
 
 #[test]
+fn listener_that_misses_the_advertised_family_is_reported() {
+    if skip::without_ipv6() {
+        return;
+    }
+    Agent::start(&["--bind", "[::1]:0", "--listen", "0.0.0.0:0"]).logs("only accepts IPv4");
+
+    // The reverse works, because `[::]` accepts both families.
+    let agent = Agent::start(&["--listen", "[::]:0"]);
+    agent.logs("accepts calls at 127.0.0.1:");
+    let log = agent.process.errors();
+    let (_, rest) = log.split_once("accepts calls at ").unwrap();
+    std::net::TcpStream::connect(rest.lines().next().unwrap()).unwrap();
+}
+
+#[test]
+fn certificates_and_ssh_keys_are_values_whatever_their_length() {
+    let line = "QUJD".repeat(16);
+    // The last of these looks like an encryption key.
+    for end in ["QQ==", "QUI=", &format!("{}QUI=", "QUJD".repeat(10))] {
+        let pem = format!("-----BEGIN CERTIFICATE-----\n{line}\n{end}\n-----END CERTIFICATE-----");
+        let ssh = format!("ssh=ssh-rsa {line}{end} root@web");
+        let agent = Agent::start(&["--set", &format!("pem={pem}"), "--set", &ssh]);
+        assert_eq!(agent.connect().done(json!({"do": "get", "key": "pem"}))["value"], pem);
+    }
+}
+
+#[test]
 fn agents_communicate_over_ipv6() {
     if skip::without_ipv6() {
         return;
