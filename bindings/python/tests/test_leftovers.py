@@ -241,3 +241,34 @@ def test_full_standard_error_blocks_neither_the_exit_nor_other_handlers(program,
     """
     host = program(source, agent.control)
     assert "unanswered" in host.communicate(timeout=LONG)[0] and host.returncode == 0
+
+
+def test_last_warning_reaches_a_socket_whose_reader_is_behind(program):
+    source = """
+    import atexit
+    atexit.register(lambda: print(reader.recv(1 << 20)))
+    import grapevine, os, select, socket
+    reader, writer = socket.socketpair()
+    os.dup2(writer.fileno(), 2)
+    while select.select([], [2], [], 0)[1]: os.write(2, b".")
+    with grapevine.Node() as node:
+        node.shared["a"] = 1
+    """
+    assert "lost" in program(source).communicate(timeout=LONG)[0]
+
+
+def test_traceback_that_overfills_a_pipe_does_not_block_the_exit(program):
+    source = """
+    import grapevine, os, threading
+    os.dup2(os.pipe()[1], 2)
+    os.write(2, bytes(56 << 10))
+    def fail(call):
+        failing.set()
+        raise ValueError("x" * 20_000)
+    failing = threading.Event()
+    node = grapevine.Node()
+    node.serve("cmd:work", fail)
+    node.tell_all("cmd:work")
+    failing.wait()
+    """
+    assert program(source).wait(LONG) == 0

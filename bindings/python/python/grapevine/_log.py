@@ -6,13 +6,19 @@ both to exit. So a message waits for room in the stream before it enters the han
 
 from __future__ import annotations
 
+import _socket
 import contextlib
+import fcntl
 import logging
+import os
 import select
+import stat
+import sys
+import termios
 import threading
 import time
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Callable
 
 from . import _native
 from ._forks import delaying_forks, in_child, is_before_uwsgi_fork, notice_fork, wait_for_threads
@@ -25,6 +31,8 @@ PATIENCE = 1.0
 ROOM_STEP = 0.02
 # More than the library queues, so that a flush gets everything but still ends.
 MAX_BATCH = 2048
+# A writable pipe may only have room for 4 kB, so a traceback waits until it has this few bytes.
+NEARLY_EMPTY = 16 << 10
 
 
 class Log:
@@ -95,6 +103,7 @@ class Log:
         self._lines = None
         # Held from taking a line until it is written.
         self._passing = threading.RLock()
+        self._writing = threading.RLock()
         self._unwritten: set[object] = set()
         self._is_exiting = False
         self._has_given_up = False
@@ -129,21 +138,43 @@ class Log:
         if not logger.isEnabledFor(level):
             return
         handlers = [handler for handler in _handlers(logger) if level >= handler.level]
-        has_room = self._wait_for_room(handlers)
-        with delaying_forks():
-            if has_room:
-                return logger.log(level, text, *arguments, exc_info=cause, stacklevel=3)
-            raised = None if cause is None else (type(cause), cause, cause.__traceback__)
-            record = logger.makeRecord(logger.name, level, __file__, 0, text, arguments, raised)
-            if logger.filter(record):
-                for handler in handlers:
-                    if not _is_blocked(handler):
-                        handler.handle(record)
+        has_traceback = cause is not None
 
-    def _wait_for_room(self, handlers: list[logging.Handler]) -> bool:
+        def has_room() -> bool:
+            return not any(_is_blocked(handler, has_traceback) for handler in handlers)
+
+        while self._wait_until(has_room):
+            with self._turn():
+                if has_room():
+                    return logger.log(level, text, *arguments, exc_info=cause, stacklevel=3)
+        raised = None if cause is None else (type(cause), cause, cause.__traceback__)
+        record = logger.makeRecord(logger.name, level, __file__, 0, text, arguments, raised)
+        if not logger.filter(record):
+            return
+        with self._turn():
+            for handler in handlers:
+                if _is_blocked(handler, has_traceback):
+                    _try_to_send(handler, record)
+                else:
+                    handler.handle(record)
+
+    @contextlib.contextmanager
+    def _turn(self) -> Iterator[None]:
+        """One message at a time gets the room, and a fork only waits for that one."""
+        lock = self._writing
+        # A handler may use the node, and so take its own lock and this one in the other order.
+        is_locked = lock.acquire(timeout=PATIENCE)
+        try:
+            with delaying_forks():
+                yield
+        finally:
+            if is_locked:
+                lock.release()
+
+    def _wait_until(self, has_room: Callable[[], bool]) -> bool:
         """Our own threads wait until the exit. Others wait briefly, and only once per blockage."""
         end = time.monotonic() + PATIENCE
-        while any(map(_is_blocked, handlers)):
+        while not has_room():
             is_patient = threading.current_thread().name == THREAD_NAME and not self._is_exiting
             if not is_patient and (self._has_given_up or time.monotonic() >= end):
                 self._has_given_up = True
@@ -166,12 +197,31 @@ def _handlers(logger: logging.Logger) -> list[logging.Handler]:
     return handlers
 
 
-def _is_blocked(handler: Any) -> bool:
+def _is_blocked(handler: Any, has_traceback: bool) -> bool:
     poll = select.poll()
     try:
-        poll.register(handler.stream.fileno(), select.POLLOUT)
+        descriptor = handler.stream.fileno()
+        poll.register(descriptor, select.POLLOUT)
         # gevent's version may report nothing unless it gets some time.
-        return not poll.poll(1)
+        events = poll.poll(1)
+        is_writable = events == [(descriptor, select.POLLOUT)]
+        if is_writable and has_traceback and stat.S_ISFIFO(os.fstat(descriptor).st_mode):
+            unread = fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4))
+            return int.from_bytes(unread, sys.byteorder) > NEARLY_EMPTY
+        return not events
     except Exception:
         # The handler has no stream, or the application has substituted an object of its own.
         return False
+
+
+def _try_to_send(handler: Any, record: logging.LogRecord) -> None:
+    """A socket, such as the journal's, stops being writable long before it is full."""
+    # A default timeout would make the descriptor nonblocking, and so would gevent's `socket`.
+    if _socket.getdefaulttimeout() is not None or not handler.filter(record):
+        return
+    with contextlib.suppress(Exception):
+        borrowed = _socket.socket(fileno=handler.stream.fileno())
+        try:
+            borrowed.send(f"{handler.format(record)}\n".encode(), _socket.MSG_DONTWAIT)
+        finally:
+            borrowed.detach()
