@@ -215,8 +215,7 @@ impl Builder {
     /// gossip nor [`Node::stop`], but it does hold up the next call, so give it a timeout. After a
     /// few quick calls at the start, it runs every 3 to 4 s while this node is joining or the list
     /// has no live member, and about once a minute otherwise. By default, a listed node therefore
-    /// waits about 5 s after its first result before it starts a cluster, to give a running one the
-    /// time to find it.
+    /// waits about 8 s before it starts a cluster, to give a running one the time to find it.
     ///
     /// In a simulation, `look_up` takes no virtual time, apart from what the DNS faults add. It
     /// can't use the simulation or its nodes.

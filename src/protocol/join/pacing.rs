@@ -11,6 +11,8 @@ use crate::instant::Instant;
 pub(super) const REUSE_WHILE_NEEDED: Duration = Duration::from_millis(3_200);
 /// The same for routine checks. With the default interval, they are 30 to 90 s apart anyway.
 pub(super) const ROUTINE_REUSE: Duration = Duration::from_secs(30);
+/// How long the members of a running cluster may take for a lookup.
+pub(super) const SLOW_LOOKUP: Duration = Duration::from_secs(3);
 const SHORTEST_REUSE: Duration = Duration::from_secs(1);
 /// A lookup that takes longer than this is reported.
 const OVERDUE: Duration = Duration::from_secs(30);

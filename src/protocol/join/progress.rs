@@ -14,7 +14,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::join::contacts::Contacts;
-use crate::protocol::join::pacing::REUSE_WHILE_NEEDED;
+use crate::protocol::join::pacing::{REUSE_WHILE_NEEDED, SLOW_LOOKUP};
 use crate::protocol::join::seed::{Answer, Seed};
 use crate::protocol::logging::{debug, is_on};
 use crate::protocol::membership;
@@ -164,11 +164,13 @@ impl Join {
     /// of a paced lookup for a while. They notice that their seed is gone during that time, and
     /// then need an interval to begin the next lookup, and another if a contact is lost.
     fn deadline(&self) -> Instant {
-        let mut wait = self.timeout();
-        if self.seeds.iter().any(Seed::is_paced) {
-            wait = wait.max(REUSE_WHILE_NEEDED + (self.interval * 2).max(Duration::from_secs(1)));
+        let usual = self.waiting_since + self.timeout();
+        if !self.seeds.iter().any(Seed::is_paced) {
+            return usual;
         }
-        self.waiting_since + wait
+        // Their lookup may be slow although ours was quick.
+        let looked_up = self.waiting_since.max(self.began + SLOW_LOOKUP);
+        usual.max(looked_up + REUSE_WHILE_NEEDED + (self.interval * 2).max(Duration::from_secs(1)))
     }
 
     /// Whether a healthy cold start would explain why the join isn't complete: the seeds are

@@ -143,6 +143,31 @@ fn only_seed_is_found_despite_a_slow_lookup() {
 }
 
 #[test]
+fn only_seed_is_found_although_its_own_lookup_is_quicker() {
+    for phase in 0..20 {
+        let sim = &checked_sim(phase);
+        let inventory = Inventory::of(&[0]);
+        let nodes = start_all(sim, 2, |number| inventory.node(number));
+        SharedKeys::new(&nodes[1]).unwrap().set("mode", "live").unwrap();
+        let slow = DnsFaults::NONE.with_delay(secs(3));
+        sim.set_dns_faults(slow.clone());
+        nodes[0].stop();
+        sim.run_for(ms(700 * phase));
+        sim.set_dns_faults(DnsFaults::NONE);
+        inventory.list(&[2]);
+        let seed = sim.start(inventory.node(2)).unwrap();
+        sim.run_for(ms(1));
+        sim.set_dns_faults(slow);
+        // A lookup that has just begun ends after three seconds, and can miss the seed.
+        inventory.list(&[0]);
+        sim.run_for(ms(2_998));
+        inventory.list(&[2]);
+        seed.wait_joined(secs(20)).unwrap();
+        assert!(SharedKeys::new(&seed).unwrap().get("mode").is_some(), "{phase}");
+    }
+}
+
+#[test]
 fn sides_that_have_forgotten_each_other_meet_again() {
     let sim = &checked_sim(1);
     let inventory = Inventory::of(&[0, 1, 2, 3]);
