@@ -56,6 +56,16 @@ pub(super) fn configured(settings: &ServiceConfig, bound: SocketAddr) -> SocketA
     addr
 }
 
+/// Logs the settings that differ from the defaults, if there are any.
+pub(super) fn log_settings(config: &ServiceConfig) {
+    if log::log_enabled!(log::Level::Info) {
+        let differences = config.differences().join(", ");
+        if !differences.is_empty() {
+            log::info!("service settings that differ from the library's defaults: {differences}");
+        }
+    }
+}
+
 /// Logs the address for calls, and warns if other members can't use it.
 pub(super) fn log_address(runtime: &Runtime) {
     let Some(addr) = runtime.advertised() else { return };

@@ -69,6 +69,32 @@ impl Default for ServiceConfig {
 }
 
 impl ServiceConfig {
+    /// Describes the settings that differ from the defaults.
+    pub(crate) fn differences(&self) -> Vec<String> {
+        let defaults = ServiceConfig::default();
+        let mut found = Vec::new();
+        let addresses = [
+            ("listen", self.listen),
+            ("listen_plain", self.listen_plain),
+            ("service.advertise", self.advertise),
+        ];
+        for (name, addr) in addresses {
+            found.extend(addr.map(|addr| format!("{name}={addr}")));
+        }
+        found.extend(self.pins.iter().map(|pin| format!("pin={pin}")));
+        found.extend(self.clients.iter().map(|(addr, pin)| format!("client={addr} for {pin}")));
+        macro_rules! compare {
+            ($($field:ident),+) => {$(
+                if self.$field != defaults.$field {
+                    found.push(format!("service.{}={:?}", stringify!($field), self.$field));
+                }
+            )+};
+        }
+        compare!(timeout, prefer_zone, workers, queue, message_bytes, buffered_bytes);
+        compare!(connections, connect_timeout);
+        found
+    }
+
     /// Checks that every setting is valid.
     ///
     /// # Errors

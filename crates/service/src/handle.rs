@@ -129,6 +129,7 @@ impl Service {
                 return Err(Error::Thread(error));
             }
         }
+        cluster::log_settings(&runtime.config);
         cluster::log_address(&runtime);
         let calls = bound_addr(&servers, ServerKind::Cluster).map(Listener::Calls);
         let plain = bound_addr(&servers, ServerKind::Plain).map(Listener::PlainCalls);

@@ -52,6 +52,8 @@ mod sync;
 mod lock;
 mod threads;
 #[doc(hidden)]
+pub mod logging;
+#[doc(hidden)]
 pub mod json;
 mod error;
 mod pattern;

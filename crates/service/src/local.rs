@@ -3,12 +3,16 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use log::Level;
+
 use crate::actions::queue::gone_before;
 use crate::actions::{Delivery, Target};
 use crate::context::{Context, Metadata};
 use crate::error::ActError;
 use crate::lock::Oneshot;
+use crate::logging::{SLOW, log_limited};
 use crate::net::budget::Reservation;
+use crate::pattern::Pattern;
 use crate::pool::{Admission, Task};
 use crate::runtime::Runtime;
 use crate::seneca::{Mode, Outcome};
@@ -19,6 +23,8 @@ use crate::work::{Need, Permit};
 /// How long a one-way message may run once it is accepted. Its sender isn't waiting, so this only
 /// keeps a hung handler from holding its slot forever.
 const MESSAGE_TIME: Duration = Duration::from_secs(600);
+/// A call that expires after less time in a queue was nearly out of time when it arrived.
+const BACKLOG: Duration = Duration::from_millis(100);
 
 /// A call to local handlers.
 pub(crate) struct LocalCall<'a> {
@@ -57,7 +63,8 @@ impl LocalCall<'_> {
     pub(crate) fn start(&self, target: Target) -> Started {
         let pool = target.action.pool.clone();
         let outcome = Oneshot::new();
-        let ends_at = if self.mode.is_tell() { sync::now() + MESSAGE_TIME } else { self.deadline };
+        let queued = sync::now();
+        let ends_at = if self.mode.is_tell() { queued + MESSAGE_TIME } else { self.deadline };
         let mut metadata = self.metadata.clone();
         if self.mode.is_tell() {
             // Once a message has left the pool's queue, nobody is waiting for it.
@@ -65,6 +72,8 @@ impl LocalCall<'_> {
             metadata.callers = Arc::default();
         }
         let job = Job {
+            queued,
+            ends_at,
             context: Context::new(
                 self.message.clone(),
                 metadata,
@@ -108,7 +117,66 @@ pub(crate) fn wait_for_all(started: Vec<Started>) -> Vec<Outcome> {
     outcomes.filter(|outcome| !outcome.as_ref().is_err_and(ActError::is_withdrawn)).collect()
 }
 
+/// When a call entered and left an action's queue, for the log.
+pub(crate) struct Timing {
+    pub(crate) queued: Instant,
+    pub(crate) dequeued: Instant,
+    pub(crate) deadline: Instant,
+}
+
+impl Timing {
+    /// Logs a call that has just ended, if it was refused, late or slow.
+    pub(crate) fn log(&self, admission: Admission, pattern: &Pattern, runtime: &Runtime) {
+        if log::max_level() < Level::Warn {
+            return;
+        }
+        let config = &runtime.config;
+        let waited = self.dequeued - self.queued;
+        let timeout = self.deadline.saturating_duration_since(self.queued);
+        match admission {
+            Admission::Refused if !runtime.is_closed() => {
+                log_limited!(
+                    Level::Warn,
+                    pattern,
+                    "refusing a call for {pattern}, because its queue is full (`service.queue` is \
+                     {}, `service.workers` is {}, and `service.buffered_bytes` is {})",
+                    config.queue,
+                    config.workers,
+                    config.buffered_bytes
+                );
+            }
+            Admission::Expired => {
+                let level = if waited >= BACKLOG { Level::Warn } else { Level::Debug };
+                log_limited!(
+                    level,
+                    pattern,
+                    "a call for {pattern} expired after {waited:.1?} in the queue (it had \
+                     {timeout:.1?}, and `service.workers` is {})",
+                    config.workers
+                );
+            }
+            Admission::Granted => {
+                let ran = sync::now() - self.dequeued;
+                let is_late = waited + ran >= timeout;
+                let is_slow = waited + ran >= SLOW;
+                if is_late || is_slow {
+                    let level = if is_late && is_slow { Level::Warn } else { Level::Debug };
+                    log_limited!(
+                        level,
+                        pattern,
+                        "the handler for {pattern} took {ran:.1?}, after the call had spent \
+                         {waited:.1?} in the queue (it had {timeout:.1?})"
+                    );
+                }
+            }
+            Admission::Refused | Admission::Withdrawn => {}
+        }
+    }
+}
+
 struct Job {
+    queued: Instant,
+    ends_at: Instant,
     target: Target,
     message: Arc<str>,
     context: Context,
@@ -123,6 +191,8 @@ struct Job {
 
 impl Job {
     fn run(self, admission: Admission) {
+        let deadline = if admission == Admission::Granted { self.ends_at } else { self.deadline };
+        let timing = Timing { queued: self.queued, dequeued: sync::now(), deadline };
         match admission {
             Admission::Refused => self.outcome.give(Err(self.runtime.overloaded())),
             Admission::Withdrawn => self.outcome.give(Err(gone_before().into_error())),
@@ -131,6 +201,7 @@ impl Job {
             Admission::Granted if self.mode.is_tell() => self.run_message(),
             Admission::Granted => self.outcome.give(self.deliver(&mut || {})),
         }
+        timing.log(admission, &self.target.pattern, &self.runtime);
     }
 
     fn run_message(&self) {

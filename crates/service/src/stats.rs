@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use grapevine::support::milliseconds;
 use serde::{Serialize, Serializer};
 
 use crate::lock::Mutex;
+use crate::logging::{Recent, WARNING_PERIOD};
 use crate::pattern::Pattern;
 use crate::sync::{AtomicU64, Ordering};
-
-/// Each reason for a refusal is logged at most once in this period.
-const LOG_PERIOD: Duration = Duration::from_secs(60);
 
 /// A snapshot of a [`Service`](crate::Service)'s statistics. Counters are totals since it started.
 ///
@@ -168,27 +166,15 @@ pub(super) struct Counters {
     pub(super) requests_expired: AtomicU64,
     pub(super) request_time: Times,
     refused: Mutex<BTreeMap<&'static str, Refusals>>,
-    failover_logged: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
 struct Refusals {
     count: u64,
-    logged: Option<Instant>,
+    logged: Recent,
 }
 
 impl Counters {
-    /// Returns the number of failovers so far, at most once a second.
-    pub(super) fn failovers_to_log(&self) -> Option<u64> {
-        let now = crate::sync::now();
-        let mut logged = self.failover_logged.lock();
-        if logged.is_some_and(|logged| now - logged < Duration::from_secs(1)) {
-            return None;
-        }
-        *logged = Some(now);
-        Some(self.failovers.load(Ordering::Relaxed))
-    }
-
     /// Counts a refusal, and logs it at most once a minute for each reason.
     pub(super) fn refuse(
         &self,
@@ -196,18 +182,14 @@ impl Counters {
         from: Option<SocketAddr>,
         problem: &dyn fmt::Display,
     ) {
-        let now = crate::sync::now();
         let mut refused = self.refused.lock();
         let refusals = refused.entry(reason).or_default();
         refusals.count += 1;
-        if refusals.logged.is_some_and(|logged| now - logged < LOG_PERIOD) {
-            return;
-        }
-        refusals.logged = Some(now);
+        let Some(note) = refusals.logged.admit(reason, WARNING_PERIOD) else { return };
         drop(refused);
         match from {
-            Some(from) => log::warn!("{reason} from {from}: {problem}"),
-            None => log::warn!("{reason}: {problem}"),
+            Some(from) => log::warn!("{reason} from {from}: {problem}{note}"),
+            None => log::warn!("{reason}: {problem}{note}"),
         }
     }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::RecvTimeoutError;
 use grapevine::support::{PollSignal, receive, whole_milliseconds};
+use log::Level;
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
 
@@ -14,6 +15,7 @@ use crate::config::with_time_to_answer;
 use crate::context::Context;
 use crate::error::{Failure, code};
 use crate::lock::{Condvar, Mutex, MutexGuard};
+use crate::logging::{SLOW, log_limited};
 use crate::message::Message;
 use crate::pattern::Pattern;
 use crate::sync::{self, Sender, bounded};
@@ -202,7 +204,18 @@ impl Queue {
         let mut calls = self.calls.lock();
         let unread_before = calls.unread.len();
         calls.unread.retain(|call| call.context.id() != context.id());
-        if calls.unread.len() < unread_before { failure.not_run() } else { failure }
+        let is_unread = calls.unread.len() < unread_before;
+        let waiting = calls.waiting.len();
+        drop(calls);
+        let level = if timeout >= SLOW { Level::Warn } else { Level::Debug };
+        log_limited!(
+            level,
+            pattern,
+            "the application serving {pattern} did not {} a call within {timeout:.1?} (unanswered \
+             calls: {waiting})",
+            if is_unread { "read" } else { "answer" }
+        );
+        if is_unread { failure.not_run() } else { failure }
     }
 
     /// Adds a call, unless the queue is closed or full.
@@ -243,6 +256,13 @@ impl Queue {
             // The limit keeps one hung application from tying up all of an action's threads.
             let may_wait = if_full == IfFull::Wait && calls.blocked < self.capacity && now < end;
             if !may_wait {
+                drop(calls);
+                let pattern = delivery.context.pattern();
+                log_limited!(
+                    Level::Warn,
+                    pattern,
+                    "an inbox refuses a call for {pattern}: {problem}"
+                );
                 return Err(Failure::new(code::OVERLOADED, problem).not_run());
             }
             calls.blocked += 1;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use grapevine::{Name, PeerAddr};
+use log::Level;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use serde_json::json;
@@ -13,6 +14,7 @@ use crate::error::{ActError, Failure};
 use crate::json::{MAX_PORTABLE_DEPTH, is_portable};
 use crate::local::{self, Started};
 use crate::lock::Oneshot;
+use crate::logging::log_limited;
 use crate::seneca::json::Fields;
 use crate::seneca::{self, Outcome};
 use crate::threads;
@@ -67,6 +69,12 @@ pub(super) fn gather(attempt: Attempt) -> Result<Vec<Answer<String>>, ActError> 
         if answers.is_empty() {
             return Err(ActError::NotFound { message: fields.shown() });
         }
+        for answer in &answers {
+            if let Err(error) = &answer.result {
+                log_missing(&answer.name, error);
+                attempt.log_error(fields, error);
+            }
+        }
         Ok(answers)
     })
 }
@@ -86,6 +94,16 @@ pub(super) fn count_accepted(mut answers: Vec<Answer<String>>) -> Result<usize, 
     let text = format!("only {sent} of {handlers} handlers accepted the message; {name}: {error}");
     let failure = Failure::new("incomplete", text);
     Err(ActError::Failed(failure.with_details(json!({ "sent": sent, "failed": answers }))))
+}
+
+fn log_missing(name: &Name, error: &ActError) {
+    if let ActError::TimedOut { after } = error {
+        log_limited!(
+            Level::Debug,
+            name,
+            "a call to all got no answer from {name} within {after:.1?}"
+        );
+    }
 }
 
 fn ask_everyone(attempt: &Arc<Attempt>, fields: &Fields<'_>) -> Vec<Answer<String>> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine::Name;
-use grapevine::support::CALLS_LOG_TARGET;
+use log::Level;
 use serde_json::Value;
 
 use crate::actions::Target;
@@ -17,6 +17,7 @@ use crate::config::with_time_to_answer;
 use crate::context::{Context, Metadata};
 use crate::error::{ActError, code};
 use crate::local::{LocalCall, Origin};
+use crate::logging::log_limited;
 use crate::outliers::{Decision, Health, Record, Verdict};
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
@@ -126,8 +127,7 @@ impl Attempt {
             return Err(ActError::Stopped);
         }
         let fields = self.fields()?;
-        self.wait_for_join(&fields)?;
-        match call(&fields) {
+        let outcome = match self.wait_for_join(&fields).and_then(|()| call(&fields)) {
             // The service was closed during the call, and that caused the error.
             Err(
                 ActError::NotFound { .. }
@@ -138,7 +138,8 @@ impl Attempt {
                 Err(ActError::Stopped)
             }
             outcome => outcome,
-        }
+        };
+        outcome.inspect_err(|error| self.log_error(&fields, error))
     }
 
     pub(super) fn fields(&self) -> Result<Fields<'_>, ActError> {
@@ -188,19 +189,60 @@ impl Attempt {
         to: &Option<Arc<Provider>>,
         tried: &Tried,
     ) {
-        if log::log_enabled!(target: CALLS_LOG_TARGET, log::Level::Debug)
-            && let Some(total) = self.runtime.counters.failovers_to_log()
-        {
-            let [from, to] = [from, to].map(|provider| match provider {
-                Some(provider) => format!("{} ({})", provider.name, provider.addr.escape_debug()),
-                None => "this node".to_owned(),
-            });
-            log::debug!(
-                target: CALLS_LOG_TARGET,
-                "a call fails over from {from} to {to}, because {} (failovers so far: {total})",
-                tried.reason
-            );
+        let name = |provider: &Option<Arc<Provider>>| {
+            provider.as_ref().map_or_else(|| "this node".to_owned(), ToString::to_string)
+        };
+        log_limited!(
+            Level::Debug,
+            (),
+            "a call fails over from {} to {}, because {}",
+            name(from),
+            name(to),
+            tried.reason
+        );
+    }
+
+    /// Names the call by a pattern that an action has registered, because messages contain values.
+    fn describe(&self, fields: &Fields<'_>) -> String {
+        let theirs = self.runtime.directory.offers(fields, &self.metadata.passed);
+        let own = || self.own_action(fields).map(|target| target.pattern);
+        let len = self.message.len();
+        match theirs.map(|(pattern, _)| pattern).or_else(own) {
+            Some(pattern) => {
+                format!("a call for {:?} with a {len}-byte message", pattern.to_string())
+            }
+            None => format!("a call with a {len}-byte message"),
         }
+    }
+
+    /// Logs how a call has ended, unless the error is the application's own.
+    pub(super) fn log_error(&self, fields: &Fields<'_>, error: &ActError) {
+        let level = match error {
+            ActError::Failed(_) | ActError::InvalidMessage(_) | ActError::InvalidResult(_) => {
+                return;
+            }
+            ActError::Overloaded { .. } | ActError::MessageTooLarge { .. } => Level::Warn,
+            // These are normal during a restart, or else their cause has its own warning.
+            ActError::NotFound { .. }
+            | ActError::NotJoined(_)
+            | ActError::TimedOut { .. }
+            | ActError::ConnectionLost { .. }
+            | ActError::Unreachable { .. }
+            | ActError::Stopped => Level::Debug,
+        };
+        let reason = || match error {
+            // This error's text quotes a part of the message.
+            ActError::NotFound { .. } => "no eligible member offers a matching action".to_owned(),
+            _ => error.to_string(),
+        };
+        log_limited!(
+            level,
+            error.code(),
+            "{} failed with {}: {:?}",
+            self.describe(fields),
+            error.code(),
+            reason()
+        );
     }
 
     fn health_in(&self, record: &Record) -> Arc<Health> {
@@ -403,6 +445,16 @@ impl Attempt {
             Reply::Error(error) => {
                 let may_be_repeated = self.idempotent && error.may_be_repeated();
                 let error = self.error_of(error, fields, provider);
+                if let ActError::TimedOut { after } = error {
+                    log_limited!(
+                        Level::Debug,
+                        provider.addr,
+                        "{provider} answered that {} timed out there (the call's timeout is \
+                         {after:.1?})",
+                        self.describe(fields)
+                    );
+                }
+
                 let time_left = self.deadline.saturating_duration_since(sync::now());
                 if error.code() == code::TIMED_OUT && time_left < DEADLINE_MARGIN {
                     // This provider has used up the time, so the next one must not get the blame.

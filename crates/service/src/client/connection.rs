@@ -17,7 +17,7 @@ use crate::net::lines::{Ending, Line, Lines};
 use crate::net::outbox::{Outbox, Unsent};
 use crate::net::pieces::LineRefused;
 use crate::seneca::{self, NoResponse, Response, WireError};
-use crate::stats::{Counters, read};
+use crate::stats::{Counters, count, read};
 use crate::sync::{self, AtomicBool, AtomicU64, Ordering};
 use crate::threads;
 
@@ -42,6 +42,7 @@ pub(crate) struct Connection {
     /// The prefix of every ID on this connection.
     name: String,
     last_id: AtomicU64,
+    answers: AtomicU64,
     calls: Mutex<Calls>,
     clock: Mutex<ProviderClock>,
     protection: Protection,
@@ -155,6 +156,7 @@ impl Connection {
             outbox: Outbox::new(handshake.incoming.stream(), &common.unsent),
             name: seneca::random_name()[..NAME_DIGITS].to_owned(),
             last_id: AtomicU64::new(0),
+            answers: AtomicU64::new(0),
             calls: Mutex::default(),
             clock: Mutex::new(clock),
             protection: handshake.protection,
@@ -268,6 +270,7 @@ impl Connection {
     fn answered(&self, id: &str) -> Option<Waiting> {
         let mut calls = self.calls.lock();
         calls.timeouts = 0;
+        count(&self.answers);
         self.finish(calls, self.number(id)?)
     }
 
@@ -329,6 +332,11 @@ impl Connection {
         for waiting in waiting.into_values() {
             waiting.reply.give(Reply::Lost(problem.clone()));
         }
+    }
+
+    /// Returns how many answers have arrived, including late ones.
+    pub(crate) fn answers(&self) -> u64 {
+        read(&self.answers)
     }
 
     /// Translates a deadline to the provider's clock.

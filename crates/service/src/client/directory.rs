@@ -8,12 +8,14 @@ use std::time::Instant;
 use fastrand::Rng;
 use grapevine::support::{Published, Subscribers};
 use grapevine::{Member, MemberFilter, MemberState, Name, Node, PeerAddr, Subscription, Value};
+use log::Level;
 use serde::{Deserialize, Serialize};
 
 use crate::client::connection::{Common, Retired};
 use crate::client::provider::{Location, Provider};
 use crate::config::ServiceConfig;
 use crate::lock::{Condvar, Mutex, MutexGuard};
+use crate::logging::log_limited;
 use crate::net::budget::MemoryBudget;
 use crate::net::encryption::Keys;
 use crate::outliers::{self, Health, Record};
@@ -30,6 +32,8 @@ pub(crate) const EXTENSION: &str = "service";
 pub(crate) const KEY: &str = "grapevine/service";
 /// The number of patterns that one node can publish.
 pub(crate) const PATTERNS: usize = 1_024;
+/// How many of them a log line shows.
+const LOGGED_PATTERNS: usize = 8;
 
 /// The value stored under [`KEY`].
 #[derive(Serialize, Deserialize)]
@@ -317,7 +321,7 @@ impl Directory {
         let live = node
             .member(peer)
             .filter(|info| info.state == MemberState::Alive && !info.duplicate && !info.is_self)
-            .map(|info| (info.generation, is_in_own_zone(node, &info)));
+            .map(|info| (info.generation, is_in_own_zone(node, &info), info.zone));
         // Version 0 marks a value from before a restart. It does not describe the current process.
         let entry = node.entry(peer, KEY).filter(|entry| !entry.stale || entry.version > 0);
         if state.closed {
@@ -325,7 +329,7 @@ impl Directory {
         }
         state.draining.remove(&peer);
         let source = Source::Node(peer);
-        let Some((generation, is_near)) = live else {
+        let Some((generation, is_near, zone)) = live else {
             self.withdraw(state, &source, Retired::Gone);
             return;
         };
@@ -338,7 +342,7 @@ impl Directory {
         };
         let name = entry.name;
         let value = entry.value;
-        let member = Location { cluster: node.cluster(), peer, name: name.clone(), is_near };
+        let member = Location { cluster: node.cluster(), peer, name: name.clone(), is_near, zone };
         if let Some(known) = state.known.get(&source)
             && known.value.as_ref() == Some(&value)
             && known.provider.runs_on(&member)
@@ -398,8 +402,18 @@ impl Directory {
 
     fn withdraw(&self, mut state: MutexGuard<'_, State>, source: &Source, reason: Retired) {
         let Some(known) = state.remove(source) else { return };
-        self.publish(&ServiceEvent::Withdrawn(known.info));
+        self.publish(&ServiceEvent::Withdrawn(known.info.clone()));
         drop(state);
+        log_limited!(
+            Level::Debug,
+            known.provider.addr,
+            "{} gets no more calls for {:?}, because {}",
+            known.provider,
+            Vec::from_iter(
+                known.info.patterns.iter().take(LOGGED_PATTERNS).map(Pattern::to_string)
+            ),
+            reason.as_str()
+        );
         known.provider.retire(reason);
     }
 

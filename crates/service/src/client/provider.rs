@@ -1,14 +1,17 @@
 //! A provider of actions: its address, its connections, and its backoff after failures.
 
+use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine::support::look_up_host;
 use grapevine::{Name, PeerAddr};
+use log::Level;
 
 use crate::client::connection::{Common, Connection, ID_BYTES, Reply, Retired};
 use crate::lock::{Condvar, Mutex};
+use crate::logging::{SLOW, log_limited};
 use crate::seneca;
 use crate::stats::{ProviderStats, count, read};
 use crate::sync::{self, AtomicBool, AtomicU64, Ordering};
@@ -40,6 +43,8 @@ pub(crate) struct Provider {
     pub(crate) peer: Option<PeerAddr>,
     /// Whether the provider is in this node's zone.
     pub(crate) is_near: bool,
+    /// The member's zone when it became a provider, for the log.
+    zone: Option<String>,
     /// The `receiver` field of requests to a member, as JSON.
     receiver: Option<String>,
     is_withdrawn: AtomicBool,
@@ -59,6 +64,7 @@ pub(crate) struct Location {
     pub(crate) peer: PeerAddr,
     pub(crate) name: Name,
     pub(crate) is_near: bool,
+    pub(crate) zone: Option<String>,
 }
 
 /// What a request waits for.
@@ -84,6 +90,15 @@ struct Connections {
     enough_until: Option<Instant>,
 }
 
+/// A request that was sent, for the log.
+struct Exchange<'a> {
+    connection: &'a Connection,
+    awaited: Awaited,
+    len: usize,
+    sent: Instant,
+    answers_before: u64,
+}
+
 /// A connection and its number of pending calls.
 struct Loaded {
     connection: Arc<Connection>,
@@ -106,6 +121,7 @@ impl Provider {
             receiver: member.map(|it| seneca::receiver(&it.cluster, &it.name, it.peer).to_string()),
             is_withdrawn: AtomicBool::new(false),
             is_near: member.is_some_and(|member| member.is_near),
+            zone: member.and_then(|member| member.zone.clone()),
             common: common.clone(),
             connections: Mutex::new(Connections {
                 open: Some(Vec::new()),
@@ -148,6 +164,13 @@ impl Provider {
                 if let Reply::Unreachable(_) = reply {
                     count(&self.unanswered);
                 }
+                if let Reply::TimedOut = reply {
+                    log_limited!(
+                        Level::Debug,
+                        self.addr,
+                        "a call to {self} timed out before a connection was open"
+                    );
+                }
                 reply
             }
         };
@@ -173,7 +196,8 @@ impl Provider {
             if len > self.common.config.message_bytes {
                 return Reply::TooLong(len);
             }
-            if sync::now() >= deadline {
+            let sent = sync::now();
+            if sent >= deadline {
                 break;
             }
             if sends == 0 {
@@ -182,13 +206,81 @@ impl Provider {
             if awaited == Awaited::Nothing {
                 return connection.tell(&request);
             }
+            let answers_before = connection.answers();
             let reply = connection.call(deadline, awaited == Awaited::IdempotentAnswer, &request);
+            self.log_reply(&reply, &Exchange { connection, awaited, len, sent, answers_before });
             if !matches!(reply, Reply::Late) {
                 self.record(&reply);
                 return reply;
             }
         }
         Reply::Late
+    }
+
+    fn log_reply(&self, reply: &Reply, exchange: &Exchange<'_>) {
+        let Exchange { connection, awaited, len, sent, answers_before } = *exchange;
+        let waited = || sync::now() - sent;
+        match reply {
+            Reply::TimedOut | Reply::Silence => {
+                let is_silent = matches!(reply, Reply::Silence);
+                // A single call with a short timeout says little about the provider.
+                let level = if is_silent || waited() >= SLOW { Level::Warn } else { Level::Debug };
+                log_limited!(
+                    level,
+                    self.addr,
+                    "a call of {len} bytes to {self} timed out after {:.1?}; its connection \
+                     delivered {} answers meanwhile, and {answers_before} before{}",
+                    waited(),
+                    connection.answers() - answers_before,
+                    if is_silent { "; replacing it after repeated timeouts" } else { "" }
+                );
+            }
+            Reply::Lost(problem) => {
+                let is_harmless = awaited == Awaited::IdempotentAnswer
+                    || self.common.closed.load(Ordering::Relaxed);
+                let level = if is_harmless { Level::Debug } else { Level::Warn };
+                log_limited!(
+                    level,
+                    self.addr,
+                    "a call of {len} bytes to {self} lost its connection after {:.1?}: \
+                     {problem:?}",
+                    waited()
+                );
+            }
+            Reply::NotSent(problem) | Reply::Unreachable(problem) => {
+                log_limited!(
+                    Level::Debug,
+                    self.addr,
+                    "a call of {len} bytes was not delivered to {self}: {problem:?}"
+                );
+            }
+            Reply::Result(result) if log::max_level() >= Level::Debug && waited() >= SLOW => {
+                log_limited!(
+                    Level::Debug,
+                    self.addr,
+                    "a call of {len} bytes to {self} took {:.1?} to return {} bytes",
+                    waited(),
+                    result.len()
+                );
+            }
+            _ => {}
+        }
+    }
+
+    fn log_connect_error(&self, error: &io::Error, begun: Instant) {
+        // A provider that restarts may refuse a connection before we hear of its withdrawal.
+        let has_failed_before = self.backoff.lock().failures > 1;
+        let is_lasting = has_failed_before || error.kind() == io::ErrorKind::TimedOut;
+        let is_in_use = self.connections.lock().open.is_some();
+        let level = if is_lasting && is_in_use { Level::Warn } else { Level::Debug };
+        log_limited!(
+            level,
+            self.addr,
+            "cannot connect to {self} over TCP: {error}, after {:.1?} (`service.connect_timeout` \
+             is {:?})",
+            sync::now() - begun,
+            self.common.config.connect_timeout
+        );
     }
 
     /// Updates the counters and the backoff with the outcome of a call. The backoff is about the
@@ -258,7 +350,11 @@ impl Provider {
     /// Opens a connection, with a timeout that is independent of any call's deadline.
     fn open(&self) {
         let version_before = self.common.keys.version();
+        let begun = sync::now();
         let opened = self.connect();
+        if let Err(error) = &opened {
+            self.log_connect_error(error, begun);
+        }
         let mut connections = self.connections.lock();
         connections.opening = false;
         connections.attempts += 1;
@@ -352,6 +448,17 @@ impl Provider {
             connections: open.filter(|connection| connection.load().is_some()).count(),
             backoff: self.backoff(sync::now()),
             ejected: Vec::new(),
+        }
+    }
+}
+
+impl fmt::Display for Provider {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({}", self.name, self.addr.escape_debug())?;
+        match &self.zone {
+            Some(zone) if self.is_near => write!(f, ", in this node's zone {zone:?})"),
+            Some(zone) => write!(f, ", in the other zone {zone:?})"),
+            None => f.write_str(")"),
         }
     }
 }

@@ -10,8 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine::support::Unshared;
+use log::Level;
 
 use crate::lock::Mutex;
+use crate::logging::log_limited;
 use crate::net::handshake::{self, Accepted, Handshake};
 use crate::net::outbox::Outbox;
 use crate::net::sockets::{self, Stream};
@@ -319,6 +321,12 @@ impl Connections {
         if self.number() < limit {
             return true;
         }
+        log_limited!(
+            Level::Warn,
+            (),
+            "incoming connections have reached their limit of {limit}, so idle ones are closed; \
+             raise `service.connections` or `ulimit -n`"
+        );
         // Callers from outside the cluster can't take more than half away from the members.
         let is_outside = |caller: &Caller| caller.kind == ServerKind::Plain;
         let outside = self.select(|caller, _| is_outside(caller));

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use log::Level;
 use serde_json::Value;
 
 use crate::actions::queue::gone_before;
@@ -11,7 +12,8 @@ use crate::answers::Key;
 use crate::config::LONGEST;
 use crate::context::{Context, Metadata};
 use crate::error::{ActError, code};
-use crate::local::{self, LocalCall, Origin};
+use crate::local::{self, LocalCall, Origin, Timing};
+use crate::logging::log_limited;
 use crate::net::budget::Reservation;
 use crate::net::encryption::{Protection, Refused};
 use crate::net::handshake::{self, Handshake};
@@ -96,7 +98,17 @@ impl<'a> Requests<'a> {
         match requests.read_all(&mut lines, kind) {
             // The caller may have closed only its sending side.
             Ending::Closed => {}
-            Ending::Broken(_) => return,
+            Ending::Broken(error) => {
+                if !caller.is_idle() {
+                    log_limited!(
+                        Level::Debug,
+                        caller.addr.ip(),
+                        "the connection from {} broke with calls in progress: {error}",
+                        caller.addr
+                    );
+                }
+                return;
+            }
             Ending::Unauthentic(error) => {
                 runtime.counters.refuse(handshake::UNAUTHENTIC, Some(caller.addr), &error);
                 return;
@@ -217,7 +229,12 @@ impl<'a> Requests<'a> {
         // With a deadline of zero, the caller is merely asking for our clock.
         if deadline > 0 {
             count(&counters.requests_expired);
-            report(LATE);
+            let late = clock - deadline;
+            counters.refuse(
+                LATE.reason,
+                Some(addr),
+                &format_args!("{}, by {late} ms", LATE.problem),
+            );
         }
         Err(LATE)
     }
@@ -378,9 +395,15 @@ struct Job {
 impl Job {
     fn run(mut self, admission: Admission) {
         let runtime = self.runtime.clone();
+        let timing =
+            Timing { queued: self.received, dequeued: sync::now(), deadline: self.deadline };
         let ready = self.prepare(admission, &runtime);
         let was_run = ready.is_ok();
         let outcome = ready.and_then(|()| self.deliver(&runtime));
+        // If the targets were handed to other threads, those log the call.
+        if let Some(target) = self.targets.first() {
+            timing.log(admission, &target.pattern, &runtime);
+        }
         if outcome.is_err() {
             count(&runtime.counters.request_errors);
         }
@@ -402,9 +425,8 @@ impl Job {
     }
 
     fn deliver(&mut self, runtime: &Arc<Runtime>) -> Outcome {
-        let targets = std::mem::take(&mut self.targets);
         let metadata = std::mem::take(&mut self.metadata);
-        if let (Mode::Act, [target]) = (self.mode, targets.as_slice()) {
+        if let (Mode::Act, [target]) = (self.mode, self.targets.as_slice()) {
             let pattern = target.pattern.clone();
             return target.run(Delivery {
                 caller: None,
@@ -433,6 +455,7 @@ impl Job {
             caller: None,
             origin: Origin::Remote { _memory: Arc::new(self.reservation.split_off()) },
         };
+        let targets = std::mem::take(&mut self.targets);
         let mut started: Vec<_> = targets.into_iter().map(|target| call.start(target)).collect();
         self.action.waiters.wait(|| {
             if self.mode == Mode::Tell
@@ -482,6 +505,7 @@ impl Job {
             "it is {len} bytes long (the limit is {limit}); split it, or raise \
              `service.message_bytes` on both nodes"
         );
+        log_limited!(Level::Warn, (), "cannot send the result of a call: {problem}");
         seneca::answer(&self.head, now, &Err(ActError::InvalidResult(problem)))
     }
 
