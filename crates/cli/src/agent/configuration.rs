@@ -4,7 +4,7 @@
 //! already sets it. That way, the file shares their names, syntax and error messages.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::path::Path;
 
@@ -24,6 +24,24 @@ use crate::logging;
 
 /// The options that can change while the agent runs.
 const RELOADED: [&str; 2] = ["set", "log"];
+/// The agent's own options that are logged at startup. The node and the service log theirs.
+const LOGGED: [&str; 13] = [
+    "log",
+    "log_shared_writes",
+    "leave_timeout",
+    "control",
+    "control_group",
+    "json",
+    "http",
+    "http_token_file",
+    "serve_jobs",
+    "serve_timeout",
+    "on_event_names",
+    "on_event_jobs",
+    "on_event_timeout",
+];
+/// These are logged without their values, because a command may contain a secret.
+const COMMANDS: [&str; 3] = ["seed_command", "serve", "on_event"];
 /// Options that only take effect together with another option.
 const REQUIRES: [(&str, &str); 4] = [
     ("control_group", "control"),
@@ -99,6 +117,32 @@ impl Configuration {
         let raw = |id: &str| matches.get_raw(id).into_iter().flatten().map(Into::into).collect();
         let values = options().into_iter().map(|id| (id.clone(), raw(&id))).collect();
         Ok(Configuration { args, settings, file, values })
+    }
+
+    /// Logs which of the agent's own options differ from the defaults.
+    pub fn log_differences(&self) {
+        if !log::log_enabled!(log::Level::Info) {
+            return;
+        }
+        let command = Args::definition();
+        let mut found = Vec::from_iter(self.args.config.iter().map(|it| format!("config={it:?}")));
+        for option in command.find_subcommand("agent").iter().flat_map(|it| it.get_arguments()) {
+            let id = option.get_id().as_str();
+            let Some(values) = self.values.get(id) else { continue };
+            let value = values.join(OsStr::new(","));
+            let is_unset = value.is_empty() || value == "false";
+            if is_unset || option.get_default_values().iter().any(|it| it.as_os_str() == value) {
+                continue;
+            }
+            if LOGGED.contains(&id) {
+                found.push(format!("{id}={value:?}"));
+            } else if COMMANDS.contains(&id) {
+                found.push(format!("{id}=(not shown)"));
+            }
+        }
+        if !found.is_empty() {
+            log::info!("agent settings that differ from the defaults: {}", found.join(", "));
+        }
     }
 
     /// Adds the file and the line to an error about one of its settings.

@@ -129,6 +129,7 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         let subscriptions = Subscriptions::new(node, &parts.service, hook.as_ref(), args);
         Ok((parts, subscriptions))
     })?;
+    configuration.log_differences();
     if path.is_none() && !args.stdio && settings.node.bind.port() == 0 {
         log::warn!(
             "there is no control socket, because the gossip port isn't fixed; for the CLI and \

@@ -11,6 +11,9 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 use grapevine::Topic;
 use grapevine::support::{Limit, hang_up};
+use grapevine_service::log_limited;
+use grapevine_service::logging::SLOW;
+use log::Level;
 use rustix::process::{Pid, getppid};
 use serde_json::value::RawValue;
 
@@ -74,7 +77,7 @@ struct Following {
 /// Serves a client of the control socket until it disconnects.
 pub fn over_socket(agent: &Arc<Agent>, client: Client, stream: UnixStream) -> io::Result<()> {
     let stream = Arc::new(stream);
-    let writer = Writer::new(SharedStream(stream.clone()));
+    let writer = Writer::new(Timed { output: SharedStream(stream.clone()), client });
     let mut session = Session::new(agent, client, writer);
     session.keep_open = Some(Arc::new(KeepOpen(stream.clone())));
     let result = session.run(&*stream);
@@ -111,6 +114,35 @@ impl Write for SharedStream {
     }
 }
 
+/// Logs the writes that a client holds up by not reading.
+struct Timed<W> {
+    output: W,
+    client: Client,
+}
+
+impl<W: Write> Write for Timed<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let begun = Instant::now();
+        let written = self.output.write(bytes);
+        let took = begun.elapsed();
+        if took >= SLOW {
+            log_limited!(
+                target: module_path!(),
+                Level::Warn,
+                self.client.process_id(),
+                "{} took {took:.1?} to read from its connection, which held up its replies, \
+                 events and calls",
+                self.client
+            );
+        }
+        written
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}
+
 /// Serves the line protocol over standard input and output, with all events from the first one on.
 pub fn over_stdio(agent: &Arc<Agent>, events: Events) -> io::Result<()> {
     let agent = agent.clone();
@@ -124,7 +156,9 @@ pub fn over_stdio(agent: &Arc<Agent>, events: Events) -> io::Result<()> {
         let _ = watcher.end.try_send(end_after(&watcher, parent, NOBODY_READS));
     })?;
     thread::Builder::new().name("stdio".to_owned()).spawn(move || {
-        let mut session = Session::new(&agent, Client::new(None), Writer::new(io::stdout()));
+        let client = Client::new(None);
+        let mut session =
+            Session::new(&agent, client, Writer::new(Timed { output: io::stdout(), client }));
         let greeted = session.write(&line(&agent.started_event()));
         let talked = greeted
             .and_then(|()| session.follow(writing, Stream::of_events(events)))
@@ -205,8 +239,16 @@ impl Session {
         };
         let Some(line) = lines.next_within(has_room)? else { return Ok(false) };
         let limit = self.agent.max_line_bytes;
-        let too_long =
-            |code| ReplyError::new(code, format!("the line is longer than {limit} bytes"));
+        let too_long = |code| {
+            log_limited!(
+                target: module_path!(),
+                Level::Warn,
+                self.client.process_id(),
+                "refusing a request from {}, because it is longer than {limit} bytes",
+                self.client
+            );
+            ReplyError::new(code, format!("the line is longer than {limit} bytes"))
+        };
         let line = RequestLine::parse(line, |code| refusal.unwrap_or_else(|| too_long(code)));
         match self.answer(line) {
             Err(error) if !has_disconnected(&error) => Err(error),

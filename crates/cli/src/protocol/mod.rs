@@ -12,7 +12,9 @@ use grapevine::support::{hide_keys, hide_value};
 use grapevine::{
     Entry, Error, Event, Health, Key, Member, Name, Node, PeerAddr, SharedEntry, Value,
 };
+use grapevine_service::log_limited;
 use grapevine_service::{IncomingCall, ServiceEvent};
+use log::Level;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -78,6 +80,12 @@ impl ReplyError {
     }
 
     pub fn no_thread(error: &std::io::Error) -> ReplyError {
+        log_limited!(
+            target: module_path!(),
+            Level::Warn,
+            (),
+            "cannot start a thread for a request: {error}"
+        );
         ReplyError::overloaded(format!("cannot start a thread: {error}"))
     }
 }

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine::Error;
+use grapevine_service::log_limited;
 use grapevine_service::{self as service, Context, Pattern, Service};
+use log::Level;
 use parking_lot::Mutex;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -150,6 +152,12 @@ impl Runner {
                  of the call's remaining time)",
                 jobs.limit()
             );
+            let pattern = context.pattern();
+            log_limited!(
+                Level::Warn,
+                pattern,
+                "refusing a call for {pattern} at the limit of --serve-jobs: {text}"
+            );
             return Err(service::Failure::new("overloaded", text).not_run());
         };
         if context.time_left().is_zero() {
@@ -171,8 +179,12 @@ impl Runner {
             .env("GRAPEVINE_PATTERN", pattern.to_string())
             .env("GRAPEVINE_CALL", number.to_string());
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let not_run = |error| {
+        let not_run = |error: std::io::Error| {
             let text = format!("the command for {pattern} was not run: {error}");
+            // Without a system error, the reason is that the agent is stopping.
+            if error.raw_os_error().is_some() {
+                log_limited!(Level::Warn, pattern, "{text}");
+            }
             service::Failure::new("command_not_run", text).not_run()
         };
         let begun = Instant::now();
@@ -184,7 +196,31 @@ impl Runner {
         }
         let stderr = output.stderr_text();
         log::trace!("the command for {pattern} ran for {:?}", begun.elapsed());
+        let was_killed = !matches!(stopped, Ok(Stopped::Ended(_)));
+        if let Ok(Stopped::TooLate) = stopped {
+            log_limited!(
+                Level::Warn,
+                pattern,
+                "killed the command for {pattern} after {:?} (--serve-timeout)",
+                self.limit
+            );
+        } else if was_killed {
+            log_limited!(
+                Level::Warn,
+                pattern,
+                "killed the command for {pattern}, because its output was unreadable or longer \
+                 than {} bytes",
+                output::MAX_RESULT_BYTES
+            );
+        }
         let failure = |code, what: String| {
+            // `what` may quote the result.
+            log_limited!(
+                Level::Debug,
+                pattern,
+                "the command for {pattern} failed with {code} after {:.1?}{stderr}",
+                begun.elapsed()
+            );
             service::Failure::new(code, format!("the command for {pattern} {what}{stderr}"))
         };
         let stopped = stopped.map_err(|error| {

@@ -38,10 +38,11 @@ pub fn load(file: &KeyFile) -> Result<Keyring, Failure> {
 fn log_keys(file: &KeyFile, keyring: &Keyring) {
     let ids: Vec<String> = keyring.keys().map(SecretKey::to_string).collect();
     log::info!(
-        "encryption keys in {}: {} (encryption: {})",
+        "encryption keys in {}: {} (encryption: {}); the primary key is {}",
         file.path().display(),
         ids.join(", "),
-        keyring.encryption()
+        keyring.encryption(),
+        keyring.primary()
     );
 }
 

@@ -9,6 +9,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use grapevine_service::log_limited;
+use grapevine_service::logging::SLOW;
+use log::Level;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Callers wait for their writes until the thread has been busy for this long.
@@ -67,29 +70,40 @@ impl LedgerFile {
 
 fn write_queued(path: &Path, (queue, changed): &(Mutex<Queue>, Condvar)) {
     let mut file = None;
-    let mut has_warned = false;
     let mut queue = queue.lock();
     loop {
         changed.wait_while(&mut queue, |queue| queue.text.is_empty());
         let text = std::mem::take(&mut queue.text);
         let replaces_file = std::mem::take(&mut queue.replaces_file);
         MutexGuard::unlocked(&mut queue, || {
+            let begun = Instant::now();
             let written = if replaces_file {
                 replace(path, &text).map(|new| file = Some(new))
             } else {
                 file.as_mut().map_or(Ok(()), |file| file.write_all(text.as_bytes()))
             };
+            let took = begun.elapsed();
+            if took >= SLOW {
+                log_limited!(
+                    target: module_path!(),
+                    Level::Warn,
+                    (),
+                    "writing {} took {took:.1?}; check its disk",
+                    path.display()
+                );
+            }
             let Err(error) = written else { return };
             // The file would vouch for an old value. The next compaction tries again.
             file = None;
             let _ = fs::remove_file(path);
-            if !std::mem::replace(&mut has_warned, true) {
-                log::warn!(
-                    "cannot write {}: {error}; fix this, or attached applications may lose their \
-                     keys when the agent restarts",
-                    path.display()
-                );
-            }
+            log_limited!(
+                target: module_path!(),
+                Level::Warn,
+                (),
+                "cannot write {}: {error}; fix this, or attached applications may lose their keys \
+                 when the agent restarts",
+                path.display()
+            );
         });
         if queue.text.is_empty() {
             queue.busy_since = None;

@@ -6,9 +6,12 @@
 //! packet switches" (1998).
 
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use grapevine_service::log_limited;
+use log::Level;
 use parking_lot::Mutex;
 
 use crate::protocol::ReplyError;
@@ -103,6 +106,15 @@ impl Client {
     }
 }
 
+impl fmt::Display for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.process_id() {
+            Some(id) => write!(f, "process {id}"),
+            None => f.write_str("a client"),
+        }
+    }
+}
+
 impl Quota {
     fn new(unit: &'static str, total: usize, per_connection: usize) -> Quota {
         Quota { unit, total, per_connection, usage: Arc::default() }
@@ -110,6 +122,18 @@ impl Quota {
 
     /// Reserves an amount for a client, or fails as `overloaded`.
     pub fn take(&self, client: Client, amount: usize) -> Result<Share, ReplyError> {
+        self.try_take(client, amount).inspect_err(|problem| {
+            log_limited!(
+                target: module_path!(),
+                Level::Warn,
+                (self.unit, client.process),
+                "{client} has reached a limit of the agent: {}",
+                problem.message
+            );
+        })
+    }
+
+    fn try_take(&self, client: Client, amount: usize) -> Result<Share, ReplyError> {
         let Quota { unit, total, .. } = self;
         let mut usage = self.usage.lock();
         let of_connection = usage.by_connection.get(&client.connection).copied().unwrap_or(0);

@@ -30,8 +30,7 @@ impl WriteLog {
         if budgets.entry(verb).or_insert(Budget { full_at: now, skipped: 0 }).spend(now) {
             drop(budgets);
             self.report_skipped();
-            let who = client.process_id().map_or("a client".into(), |id| format!("process {id}"));
-            log::info!("{who} {verb} the shared key {key:?}");
+            log::info!("{client} {verb} the shared key {key:?}");
         }
     }
 

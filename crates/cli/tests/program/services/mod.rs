@@ -6,6 +6,7 @@ mod ends;
 mod events;
 mod greedy;
 mod listed;
+mod logged;
 mod moving;
 mod nested;
 mod programs;

@@ -1,0 +1,40 @@
+//! Calls that fail leave a line in the log.
+
+use serde_json::json;
+
+use super::{calling, failure, listen, result, serving};
+use crate::harness::until;
+
+#[test]
+fn caller_warns_of_a_silent_provider_and_shows_no_value() {
+    let server = serving(&["cmd:echo=cat"], &[]);
+    let caller = calling(&server, &["cmd:echo"]);
+    let mut talk = caller.connect();
+    result(&mut talk, "cmd:echo");
+    server.process.pause();
+    until("the caller warns", || {
+        talk.ask(json!({"do": "act", "message": "cmd:echo,word:hunter2", "timeout_ms": 20}));
+        caller.process.errors().contains("delivered 0 answers meanwhile, and 1 before")
+    });
+    caller.logs(listen(&server));
+    assert!(!caller.process.errors().contains("hunter2"));
+}
+
+#[test]
+fn limit_is_named_once_however_many_calls_it_ends() {
+    let server = serving(&["cmd:hang=sleep 77"], &["--serve-timeout", "20ms", "--log", "info"]);
+    for _ in 0..3 {
+        failure(&mut server.connect(), "cmd:hang");
+    }
+    let log = server.terminate().err;
+    assert_eq!(log.matches("cmd:hang after 20ms (--serve-timeout)").count(), 1, "{log}");
+    assert!(log.contains("serve_timeout=\"20ms\"") && log.contains("listen=127.0.0.1:0"), "{log}");
+    assert!(!log.contains("sleep 77") && !log.contains("serve_jobs"), "{log}");
+}
+
+#[test]
+fn standard_error_of_a_failed_command_is_logged_at_debug() {
+    let server = serving(&["cmd:fail=echo no shelf >&2; false"], &["--log", "debug"]);
+    failure(&mut server.connect(), "cmd:fail");
+    server.logs("no shelf");
+}
