@@ -5,6 +5,7 @@ const { setImmediate: nextTurn } = require('node:timers/promises')
 const { aborted, refused } = require('./errors')
 
 const MAX_WAITING = 10_000
+const WARNING_PERIOD_MS = 60_000
 const RETRY_MS = 20
 const MAX_RETRY_MS = 1000
 // Node.js runs a longer timer immediately.
@@ -43,12 +44,18 @@ class Deadline {
 class Waiters {
   // The rank of each task, by the function that wakes it.
   #waiting = new Map()
+  #quietUntil = 0
 
   /** Resolves to true when woken, or to false at the deadline. Rejects if the queue is full. */
   async wait(deadline, rank = 0) {
     deadline.throwIfAborted()
     if (this.#waiting.size >= MAX_WAITING) {
-      throw refused('overloaded', `${MAX_WAITING} requests are already waiting`)
+      const text = `${MAX_WAITING} requests are already waiting`
+      if (performance.now() >= this.#quietUntil) {
+        this.#quietUntil = performance.now() + WARNING_PERIOD_MS
+        process.emitWarning(`${text} for the Grapevine agent, so further ones are refused`)
+      }
+      throw refused('overloaded', text)
     }
     return new Promise((resolve, reject) => {
       const end = (settle, outcome) => {

@@ -479,6 +479,7 @@ class CallFeed(Feed):
         if not self._has_room():
             with contextlib.suppress(Error):
                 text = "too many calls are waiting for the application"
+                log.warn_of_limit(text)
                 self.refuse(ticket, "overloaded", text, "null", True)
             return
         self._unanswered.add(ticket)

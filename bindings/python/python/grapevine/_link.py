@@ -204,6 +204,7 @@ class Link:
         overdue = len(connection.overdue) if connection else 0
         if len(self._requests) + len(self._submitted) + overdue >= limit and not request.is_prompt:
             text = f"{limit} requests are already waiting for the agent; try again later"
+            log.warn_of_limit(text)
             request.finish(reported("overloaded", text, not_run=True))
             return request
         request.link = self

@@ -68,6 +68,13 @@ class Log:
         except RuntimeError:
             self._unwritten.discard(warn)
 
+    def warn_of_limit(self, text: str) -> None:
+        """Warns at most once a minute. `text` is remembered, so it must not vary."""
+        now = time.monotonic()
+        if now >= self._quiet_until.get(text, now):
+            self._quiet_until[text] = now + 60
+            self.warn_soon("%s", text)
+
     def follow_library(self) -> None:
         """Starts passing on the library's log. A node's threads never wait for the GIL."""
         if self._lines is None:
@@ -105,6 +112,7 @@ class Log:
         self._passing = threading.RLock()
         self._writing = threading.RLock()
         self._unwritten: set[object] = set()
+        self._quiet_until: dict[str, float] = {}
         self._is_exiting = False
         self._has_given_up = False
 
