@@ -119,6 +119,16 @@ impl Keyring {
         std::iter::once(&self.primary).chain(&self.others)
     }
 
+    /// The key IDs and the mode, for the log.
+    pub(crate) fn summary(&self) -> String {
+        let primary = self.primary().id();
+        let mut ids = vec![format!("{primary} (primary)")];
+        ids.extend(
+            self.keys().map(SecretKey::id).filter(|id| *id != primary).map(|id| id.to_string()),
+        );
+        format!("{} (encryption: {})", ids.join(", "), self.encryption())
+    }
+
     /// Adds a key for decryption. Returns `false` if the keyring already has it.
     ///
     /// # Errors

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::node::Node;
 use crate::protocol::JoinId;
+use crate::protocol::context::symptoms::Symptom;
 use crate::protocol::logging::Subject;
 
 impl Node {
@@ -84,6 +85,11 @@ impl Node {
         let id = self.write(|core, now, out| core.begin_join(now, seeds, out))?;
         let result = self.wait_for_join(Some(id), timeout, is_canceled);
         self.inner.backend.act(|core, _, _| core.end_join(id));
+        if let Err(error @ Error::NotJoined(_)) = &result {
+            self.explain(|core, now, out| {
+                core.log(now, Symptom::NotJoined, out, format_args!("`join` has ended: {error}"));
+            });
+        }
         result
     }
 

@@ -199,6 +199,12 @@ impl Inner {
                 "too few peers have confirmed the leave, so subscribers may miss this node's last \
                  messages; check the network"
             );
+        } else {
+            log::debug!(
+                target: Subject::Membership.target(),
+                "too few peers have confirmed the leave within {timeout:.1?}, so some may report \
+                 this node as failed"
+            );
         }
         Ok(false)
     }

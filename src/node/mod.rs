@@ -19,6 +19,7 @@ pub(crate) mod plaintext;
 mod owners;
 mod ping;
 mod reading;
+mod settings;
 mod subscribing;
 #[cfg(all(test, not(shuttle)))]
 mod tests;
@@ -48,7 +49,7 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
 use crate::node::backend::Backend;
-use crate::protocol::logging::Subject;
+use crate::protocol::logging::{Subject, may_warn};
 use crate::protocol::{Core, Output};
 use crate::runtime::advertise::{self, Chooser};
 use crate::runtime::transport::Transport;
@@ -174,7 +175,11 @@ impl Node {
             .get_or_init(|| threads.iter().map(|thread| thread.thread().id()).collect());
         *node.inner.threads.lock() = threads;
         let label = node.name().at(node.addr());
-        log::info!(target: Subject::Join.target(), "node {label} started, bound to {bound}");
+        log::info!(
+            target: Subject::Join.target(),
+            "node {label} started, bound to {bound}, with {}",
+            node.with_core(|core, _| settings::describe(core.config()))
+        );
         plaintext::Listener::Gossip(bound).warn_if_open(&node);
         Ok((node, prepared))
     }
@@ -324,6 +329,13 @@ impl Node {
     ) -> Result<R, Error> {
         self.ensure_running()?;
         self.inner.backend.act(act)
+    }
+
+    /// Lets the core log a failure, unless the node has stopped or nobody would see the line.
+    pub(crate) fn explain(&self, log: impl FnOnce(&mut Core, Instant, &mut Output)) {
+        if may_warn() && self.ensure_running().is_ok() {
+            self.inner.backend.act(log);
+        }
     }
 }
 

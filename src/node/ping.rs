@@ -46,11 +46,14 @@ impl Node {
             return Ok(Duration::ZERO);
         }
         let id = self.write(|core, now, out| core.begin_ping(now, member.peer, out))?;
-        self.wait_until(timeout, |node| {
+        let has_timed_out = !self.wait_until(timeout, |node| {
             is_canceled() || node.with_core(|core, _| core.rtt(id).is_some())
         });
         let round_trip = self.inner.backend.act(|core, _, _| core.end_ping(id));
         self.ensure_running()?;
+        if round_trip.is_none() && has_timed_out {
+            self.explain(|core, now, out| core.log_lost_ping(now, member.peer, timeout, out));
+        }
         round_trip.ok_or(Error::NoAnswer { name, timeout })
     }
 }

@@ -89,6 +89,12 @@ impl Default for Levels {
     }
 }
 
+/// Whether anyone could see a warning. If not, the compiler can drop whatever leads up to one.
+#[inline(always)]
+pub(crate) fn may_warn() -> bool {
+    Levels::all(LevelFilter::Warn).includes(Level::Warn, Subject::Replication)
+}
+
 /// Keeps a flood or a long outage from filling a disk with debug lines.
 #[derive(Debug, Default)]
 pub(crate) struct DebugLimits {
@@ -132,7 +138,7 @@ macro_rules! debug {
         if $cx.out.levels.includes(::log::Level::Debug, subject)
             && let Some(skipped) = $cx.debug_limits.admit($cx.now, subject)
         {
-            $cx.out.debug(subject, skipped, format_args!($($text)+));
+            $cx.out.log_after(::log::Level::Debug, subject, skipped, format_args!($($text)+));
         }
     }};
 }

@@ -47,6 +47,19 @@ pub(super) enum Role {
     Follower,
 }
 
+impl Role {
+    /// Completes the sentence "this node ..." for the log.
+    pub(super) fn explain(self) -> &'static str {
+        match self {
+            Role::Unsought => "has no seeds and no fixed port, so it starts a cluster",
+            Role::Seed => "is a seed or has none, so it may start a cluster",
+            Role::BlankSeed => "is a seed without saved keys, so it waits for the other seeds",
+            Role::StandIn => "isn't a seed, but may restart the cluster from its saved keys",
+            Role::Follower => "isn't a seed, so it can only join a running cluster",
+        }
+    }
+}
+
 /// How long a running cluster has had to answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Waited {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::error::Error;
 use crate::event::Event;
 use crate::instant::Instant;
+use crate::protocol::context::symptoms::Symptom;
 use crate::protocol::logging::{Levels, Subject};
 use crate::protocol::{Core, Output};
 use crate::runtime::advertise::Chooser;
@@ -246,11 +247,24 @@ impl Runtime {
 
     /// Publishes the events, unlocks the core, and does the rest. It is separate from `act`, which
     /// is compiled once for each caller.
-    fn deliver(self: &Arc<Self>, core: MutexGuard<'_, Core>, out: &mut Output) {
+    fn deliver(self: &Arc<Self>, mut core: MutexGuard<'_, Core>, out: &mut Output) {
         if !out.events.is_empty() {
             let mut subscribers = self.subscribers.lock();
             for event in &out.events {
                 subscribers.publish(event);
+            }
+            if Symptom::EventOverflow.is_on(out)
+                && let Some(overflow) = subscribers.take_overflow()
+            {
+                let limit = core.config().limits.events;
+                let text = format_args!(
+                    "a subscriber is losing events: {overflow}; `limits.events` is {limit}"
+                );
+                let was_joining = !core.has_joined(None)
+                    || out.events.iter().any(|event| matches!(event, Event::Ready));
+                let symptom =
+                    if was_joining { Symptom::JoinOverflow } else { Symptom::EventOverflow };
+                core.log(self.now(), symptom, out, text);
             }
         }
         let next_gossip = core.next_gossip();

@@ -26,6 +26,7 @@ use crate::config::Config;
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::process;
+use crate::protocol::context::symptoms::Symptom;
 use crate::protocol::logging::Subject;
 use crate::protocol::{Core, Output};
 use crate::sync::thread::{self, JoinHandle};
@@ -46,6 +47,9 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// The minimum time between log messages about the same problem.
 const LOG_PAUSE: Duration = Duration::from_secs(60);
+/// How often the kernel is asked for its dropped datagrams, and how many of them get a warning.
+const DROP_CHECK_PERIOD: Duration = Duration::from_secs(10);
+const MANY_DROPS: u64 = 100;
 
 type ThreadBody = Box<dyn FnOnce(&Arc<Runtime>) + Send>;
 
@@ -143,11 +147,12 @@ struct ReceiveErrors {
     count: u64,
     backoff: Duration,
     last_log: Option<Clock>,
+    last_debug: Option<Clock>,
 }
 
 impl ReceiveErrors {
     fn new() -> Self {
-        ReceiveErrors { count: 0, backoff: FIRST_BACKOFF, last_log: None }
+        ReceiveErrors { count: 0, backoff: FIRST_BACKOFF, last_log: None, last_debug: None }
     }
 
     fn reset(&mut self) {
@@ -159,6 +164,13 @@ impl ReceiveErrors {
     fn note(&mut self, error: &io::Error) -> Option<Duration> {
         self.count += 1;
         if !self.count.is_multiple_of(ERRORS_IN_A_ROW) {
+            let target = Subject::Transport.target();
+            if log::log_enabled!(target: target, log::Level::Debug)
+                && self.last_debug.is_none_or(|last| sync::now() - last >= LOG_PAUSE)
+            {
+                self.last_debug = Some(sync::now());
+                log::debug!(target: target, "receiving a datagram has failed: {error}");
+            }
             return None;
         }
         if self.last_log.is_none_or(|last| sync::now() - last >= LOG_PAUSE) {
@@ -177,6 +189,7 @@ impl ReceiveErrors {
 /// The gossip thread: heartbeats, rumors and retries.
 fn gossip(runtime: &Arc<Runtime>) {
     let mut out = Output::new();
+    let mut drops = KernelDrops::default();
     while sleep_until_due(runtime, &runtime.gossip, Core::next_gossip) {
         runtime.review_address();
         let wall_ms = sync::wall_clock();
@@ -184,6 +197,38 @@ fn gossip(runtime: &Arc<Runtime>) {
             core.set_wall_clock(now, wall_ms);
             core.gossip(now, out);
         });
+        if Symptom::ManyDrops.is_on(&out) {
+            drops.log_if_due(runtime, &mut out);
+        }
+    }
+}
+
+/// The kernel's count of dropped datagrams at the last check.
+#[derive(Default)]
+struct KernelDrops {
+    total: u64,
+    checked: Instant,
+}
+
+impl KernelDrops {
+    fn log_if_due(&mut self, runtime: &Arc<Runtime>, out: &mut Output) {
+        let period = runtime.now() - self.checked;
+        if period < DROP_CHECK_PERIOD {
+            return;
+        }
+        self.checked = self.checked + period;
+        let Some(total) = runtime.port.with(|it| it.dropped()).flatten() else { return };
+        let count = total.saturating_sub(std::mem::replace(&mut self.total, total));
+        let symptom = match count {
+            0 => return,
+            1..MANY_DROPS => Symptom::FewDrops,
+            _ => Symptom::ManyDrops,
+        };
+        let text = format_args!(
+            "the kernel has dropped {count} incoming datagrams in {period:.0?}, probably because \
+             the receive buffer was full; check this host's load, and `net.core.rmem_max`"
+        );
+        runtime.act(out, |core, now, out| core.log(now, symptom, out, text));
     }
 }
 

@@ -50,7 +50,7 @@ impl Storage for DiskStorage {
                 runtime.act(&mut out, |core, now, out| core.begin_save(now, wall_ms, lost, out))
             {
                 let result = save.write_to(&mut self.data_dir);
-                runtime.act(&mut out, |core, _, out| core.end_save(&save, result, out));
+                runtime.act(&mut out, |core, now, out| core.end_save(now, &save, result, out));
             }
         }
     }

@@ -44,6 +44,11 @@ pub trait Published: Clone {
     fn copy_for(&self, _filter: &Self::Filter) -> Self {
         self.clone()
     }
+
+    /// Whether a reader with this filter loses nothing when its queue overflows.
+    fn catches_up(_filter: &Self::Filter) -> bool {
+        false
+    }
 }
 
 #[doc(hidden)]
@@ -69,6 +74,10 @@ impl Published for Event {
             }
             _ => self.key().map_or(0, str::len),
         }
+    }
+
+    fn catches_up(filter: &EventFilter) -> bool {
+        filter.is_for_watch()
     }
 
     fn copy_for(&self, filter: &EventFilter) -> Event {
@@ -110,6 +119,21 @@ pub struct Subscribers<E: Published = Event> {
     max_bytes: usize,
     missed: u64,
     closed: bool,
+    overflow: Option<Overflow>,
+}
+
+/// The size of a queue when it overflowed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Overflow {
+    len: usize,
+    bytes: usize,
+}
+
+impl fmt::Display for Overflow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Overflow { len, bytes } = self;
+        write!(f, "it reads too slowly, and its queue is full ({len} waiting, {bytes} bytes)")
+    }
 }
 
 #[derive(Debug)]
@@ -154,7 +178,13 @@ impl<E: Published> Subscriber<E> {
 
 impl<E: Published> Default for Subscribers<E> {
     fn default() -> Self {
-        Subscribers { list: Vec::new(), max_bytes: QUEUE_BYTES, missed: 0, closed: false }
+        Subscribers {
+            list: Vec::new(),
+            max_bytes: QUEUE_BYTES,
+            missed: 0,
+            closed: false,
+            overflow: None,
+        }
     }
 }
 
@@ -215,6 +245,10 @@ impl<E: Published> Subscribers<E> {
                 if let Ok(oldest) = subscriber.receiver.try_recv() {
                     subscriber.missed.fetch_add(oldest.count(), Ordering::Relaxed);
                     self.missed = self.missed.saturating_add(oldest.count());
+                    if !E::catches_up(&subscriber.filter) {
+                        let Sizes { each, total } = &subscriber.sizes;
+                        self.overflow = Some(Overflow { len: each.len(), bytes: *total });
+                    }
                 }
             }
             subscriber.push(event);
@@ -223,6 +257,11 @@ impl<E: Published> Subscribers<E> {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.list.is_empty()
+    }
+
+    /// The latest overflow since the last call, for the log.
+    pub(crate) fn take_overflow(&mut self) -> Option<Overflow> {
+        self.overflow.take()
     }
 
     pub(crate) fn missed(&self) -> u64 {

@@ -324,13 +324,15 @@ impl SharedKeys {
         self.wait_readable(JOIN_TIMEOUT)?;
         self.node.wait_joined(Duration::ZERO)?;
         let system_clock = self.node.threads().map(|_| sync::wall_clock().saturating_mul(1_000));
+        let key = changes.last().map(|last| last.key.clone()).unwrap_or_default();
         let change = self.node.write(|core, now, out| {
             if options.unless_overloaded {
-                core.check_not_overloaded(now)?;
+                core.check_not_overloaded(now)
+                    .inspect_err(|error| core.log_refusal(now, &key, error, out))?;
             }
             core.write_shared(now, changes, system_clock, out)
+                .inspect_err(|error| core.log_refusal(now, &key, error, out))
         })?;
-        let key = changes.last().map(|last| last.key.clone()).unwrap_or_default();
         Ok(SharedWrite { node: self.node.clone(), key, change })
     }
 }
@@ -375,10 +377,16 @@ impl SharedWrite {
             has_tried_disk && core.is_replicated(self.change)
         };
         let mut has_settled = false;
-        self.node.wait_until(timeout, |node| {
+        let has_timed_out = !self.node.wait_until(timeout, |node| {
             has_settled = node.with_core(is_settled);
             has_settled || is_canceled()
         });
+        // A save that has failed has a line of its own, and a timeout of zero is only a poll.
+        let log = |error: &Error| {
+            if has_timed_out && !timeout.is_zero() {
+                self.node.explain(|core, now, out| core.log_unconfirmed(now, timeout, error, out));
+            }
+        };
         if !has_settled {
             match self.node.ensure_running() {
                 // This waits for the last save.
@@ -386,10 +394,14 @@ impl SharedWrite {
                 other => other?,
             }
             if !self.node.with_core(|core, _| core.is_replicated(self.change)) {
-                return Err(self.node.with_core(|core, _| core.not_replicated(&self.key)));
+                let error = self.node.with_core(|core, _| core.not_replicated(&self.key));
+                log(&error);
+                return Err(error);
             }
         }
-        self.node.with_core(|core, _| core.saver().map_or(Ok(()), |saver| saver.check(self.change)))
+        self.node
+            .with_core(|core, _| core.saver().map_or(Ok(()), |saver| saver.check(self.change)))
+            .inspect_err(log)
     }
 }
 

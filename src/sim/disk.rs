@@ -158,7 +158,7 @@ impl Engine {
         let Some(Saving { mut save, .. }) = saving else { return false };
         let result = save.write_to(self.directory(&path));
         self.trace.line(self.now, peer, format_args!("save: {result:?}"));
-        self.call(peer, Cause::Call, |core, _, out| core.end_save(&save, result, out));
+        self.call(peer, Cause::Call, |core, now, out| core.end_save(now, &save, result, out));
         true
     }
 

@@ -12,13 +12,14 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
 use crate::protocol::context::departures::{COUNT_TTL, RETENTION};
+use crate::protocol::context::symptoms::Symptom;
 use crate::protocol::layer::{Maps, News};
 use crate::protocol::state::{Status, ValueKind};
 use crate::protocol::wire::Departure;
 use crate::runtime::subscription::{Subscribers, Subscription};
 use crate::stats::Refusal;
 use crate::sync::Mutex;
-use crate::topic::losses::Losses;
+use crate::topic::losses::{Losses, log_loss};
 use crate::topic::outbox::Room;
 use crate::topic::record::{Body, Record};
 use crate::topic::{Delivery, Message};
@@ -161,6 +162,9 @@ impl Inbox {
         let soon = RETENTION.max(maps.config().interval * REFUTATION_INTERVALS);
         let relied = self.relied_on_clock.take_if(|_| was_suspected);
         let may_have_misjudged = relied.is_some_and(|time| maps.now() - time < soon);
+        if may_have_misjudged {
+            log_loss(maps, format_args!("this node was suspected, and its clock may have stopped"));
+        }
         if has_lost || may_have_misjudged {
             self.report_loss(maps);
         }
@@ -257,6 +261,7 @@ impl Inbox {
         };
         position.is_current |= !is_old;
         if skipped > 0 && !follows_old {
+            log_loss(maps, format_args!("{skipped} from {sender} expired before they got here"));
             self.report_loss(maps);
         }
         let Some(Body { topic, payload, .. }) = record.body else { return };
@@ -267,9 +272,14 @@ impl Inbox {
             return;
         }
         maps.stats().messages_received += 1;
-        if let Some(subscribers) = self.subscribers.get(&topic) {
+        if let Some((name, subscribers)) = self.subscribers.get_key_value(&topic) {
             let message = Message { topic, peer, name: sender, value: payload };
-            subscribers.lock().publish(&Delivery::Message(message));
+            let mut subscribers = subscribers.lock();
+            subscribers.publish(&Delivery::Message(message));
+            if let Some(overflow) = subscribers.take_overflow() {
+                let text = format_args!("a subscriber to {name:?} is losing messages: {overflow}");
+                maps.log(Symptom::MessageOverflow, text);
+            }
         }
     }
 

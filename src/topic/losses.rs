@@ -1,11 +1,13 @@
 //! Detects the losses that leave no gap in a stream, because their sender is gone.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::departures::RETENTION;
+use crate::protocol::context::symptoms::Symptom;
 use crate::protocol::layer::Maps;
 use crate::protocol::layer::departure_gossip::is_refuted;
 use crate::protocol::wire::Departure;
@@ -57,18 +59,31 @@ impl Losses {
         let now = maps.now();
         let mut questions = self.add_doubts(maps, listening_since);
         let mut has_lost = self.has_ended_long_isolation(maps);
+        if has_lost {
+            log_loss(maps, format_args!("this node was cut off for more than {RETENTION:?}"));
+        }
         if self.next_recheck <= now || self.doubts.len() > MAX_DOUBTS {
             self.next_recheck = now + RECHECK;
             self.doubts.retain(|_, Doubt { departure, .. }| {
                 let is_complete = departure.has_left && has_all(departure);
                 !is_complete && !is_refuted(maps.members(), departure)
             });
-            has_lost |= self.doubts.len() > MAX_DOUBTS;
+            if self.doubts.len() > MAX_DOUBTS {
+                has_lost = true;
+                log_loss(maps, format_args!("more than {MAX_DOUBTS} publishers are gone at once"));
+            }
             let timeout = TIMEOUT + maps.rtt() * ROUND_TRIPS;
-            has_lost |= self.doubts.values().any(|doubt| {
+            let overdue = self.doubts.values().find(|doubt| {
                 now - doubt.last_arrival >= timeout
                     && !maps.departures().has_offer_since(now - timeout, &doubt.departure)
             });
+            if let Some(Doubt { departure, .. }) = overdue {
+                has_lost = true;
+                let peer = departure.peer;
+                let name = maps.members().name(peer);
+                let fate = if departure.has_left { "left" } else { "failed or restarted" };
+                log_loss(maps, format_args!("the publisher {name} at {peer} has {fate}"));
+            }
             questions = self.doubts.values().map(|doubt| doubt.at(now)).collect();
         }
         if has_lost {
@@ -122,6 +137,10 @@ impl Losses {
         self.reunion_check.take_if(|due| *due <= now).is_some()
             && peers.any(|peer| !maps.is_recent(peer.generation(), RETENTION))
     }
+}
+
+pub(super) fn log_loss(maps: &mut Maps<'_>, cause: fmt::Arguments<'_>) {
+    maps.log(Symptom::MessageLoss, format_args!("subscribers may have missed messages: {cause}"));
 }
 
 impl Doubt {

@@ -174,7 +174,12 @@ impl Topic {
                 Err(Error::Overloaded { retry_after }) if !left.is_zero() => {
                     retry_after.max(MIN_PAUSE).min(left)
                 }
-                result => return result,
+                Err(error) => {
+                    self.node
+                        .explain(|core, now, out| core.log_refusal(now, &self.name, &error, out));
+                    return Err(error);
+                }
+                Ok(()) => return Ok(()),
             };
             self.node.wait_until(pause, |_| false);
             // The pause counts even if the clock of a simulated node has stood still.

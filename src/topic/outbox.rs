@@ -10,6 +10,7 @@ use crate::config::Limits;
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::protocol::context::departures::{COUNT_TTL, RETENTION};
+use crate::protocol::context::symptoms::{LONG_WAIT, Symptom};
 use crate::protocol::layer::Maps;
 use crate::protocol::state::Entry;
 use crate::topic::backlog::{self, Backlog};
@@ -201,6 +202,22 @@ impl Outbox {
         }
         if !was_throttled {
             maps.stats().publish_waits += 1;
+            let cause = if room_at - now == retry_after {
+                "recent messages fill their quarter of `limits.keys` or `limits.map_bytes`"
+            } else if maps.is_ahead_of_neighbors() {
+                "its neighbors have fallen behind"
+            } else {
+                "it publishes faster than `send_budget`, `limits` or its neighbors allow"
+            };
+            let symptom =
+                if retry_after >= LONG_WAIT { Symptom::PublishStall } else { Symptom::PublishWait };
+            let count = self.retained.len();
+            let bytes = self.retained_bytes;
+            let text = format_args!(
+                "this node can't publish for {retry_after:.1?}, because {cause} ({count} messages \
+                 of {bytes} bytes in all are retained)"
+            );
+            maps.log(symptom, text);
         }
         Err(Error::Overloaded { retry_after })
     }

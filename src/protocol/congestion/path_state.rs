@@ -407,10 +407,16 @@ impl PathState {
 impl fmt::Display for PathState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.distance() {
-            Some(min_rtt) => write!(f, "RTT {:.1?} (at best {min_rtt:.1?})", self.rtt())?,
+            Some(min_rtt) => {
+                write!(f, "RTT {:.1?} (at best {min_rtt:.1?})", self.rtt().max(min_rtt))?
+            }
             None => f.write_str("RTT unknown")?,
         }
-        write!(f, ", {}% loss, timeouts in a row: {}", (self.loss * 100.0) as u32, self.timeouts)
+        // Loss is measured from answers, so the figure is out of date while there are none.
+        match self.timeouts {
+            0 => write!(f, ", {}% loss", (self.loss * 100.0) as u32),
+            timeouts => write!(f, ", timeouts in a row: {timeouts}"),
+        }
     }
 }
 
@@ -420,6 +426,8 @@ impl fmt::Display for PathState {
 pub(crate) enum Condition {
     #[strum(to_string = "clear again")]
     Clear,
+    #[strum(to_string = "no longer throttled, but was still slow when last measured")]
+    StillSlow,
     Congested,
     Silent,
 }
@@ -520,6 +528,12 @@ impl PathStates {
             let condition = match &slot.path_state {
                 path if path.is_silent() => Condition::Silent,
                 path if path.is_congested(now) => Condition::Congested,
+                _ if slot.logged == Condition::Clear => Condition::Clear,
+                // Old timeouts are forgotten even if the peer never answers again.
+                path if slot.logged == Condition::Silent && !path.is_fresh(now) => {
+                    Condition::Silent
+                }
+                path if is_much_longer(path.rtt(), path.min_rtt()) => Condition::StillSlow,
                 _ => Condition::Clear,
             };
             if condition != slot.logged {

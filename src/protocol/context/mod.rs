@@ -4,6 +4,8 @@ pub(super) mod leave_progress;
 pub(crate) mod departures;
 pub(super) mod output;
 pub(super) mod incidents;
+mod outages;
+pub(crate) mod symptoms;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -21,7 +23,9 @@ use crate::protocol::congestion::{Delays, PathState, PathStates, RttEstimator};
 use crate::protocol::context::departures::Departures;
 use crate::protocol::context::incidents::Incidents;
 use crate::protocol::context::leave_progress::LeaveProgress;
+use crate::protocol::context::outages::Outages;
 use crate::protocol::context::output::Output;
+use crate::protocol::context::symptoms::Symptoms;
 use crate::protocol::logging::{DebugLimits, debug, is_on, log_at};
 use crate::protocol::path::{Path, ReplyBudget, Sender, Tokens};
 use crate::protocol::phase::Phase;
@@ -137,6 +141,10 @@ pub(crate) struct Context {
     /// The output of the current call into the core.
     pub(crate) out: Output,
     pub(crate) debug_limits: DebugLimits,
+    pub(crate) symptoms: Symptoms,
+    pub(crate) outages: Outages,
+    /// The last datagram that was refused because of its encryption.
+    pub(crate) last_key_mismatch: Option<(AwakeInstant, Refusal)>,
     /// Reserved keys that have changed since the layers last ran. `None` if there are no layers.
     pub(crate) reserved_changes: Option<Vec<(PeerAddr, Key)>>,
     /// Shared keys that have changed since the layers last ran.
@@ -176,6 +184,9 @@ impl Context {
             key_cache: KeyCache::default(),
             out: Output::new(),
             debug_limits: DebugLimits::default(),
+            symptoms: Symptoms::default(),
+            outages: Outages::default(),
+            last_key_mismatch: None,
             reserved_changes: None,
             shared_changes: Vec::new(),
             notices: VecDeque::new(),
@@ -451,6 +462,9 @@ impl Context {
     pub(crate) fn refuse(&mut self, reason: Refusal, from: SocketAddr) {
         let count = self.stats.refused.count(reason);
         let name = reason.as_str();
+        if matches!(reason, Refusal::UnknownKey | Refusal::Unencrypted) {
+            self.last_key_mismatch = Some((self.awake, reason));
+        }
         if self.refusal_logs[reason as usize].allows_once_a_minute(self.now) {
             let text =
                 format_args!("refused a datagram from {from}: {reason} ({name}: {count} so far)");

@@ -170,10 +170,16 @@ impl Output {
     }
 
     #[cold]
-    pub(crate) fn debug(&mut self, subject: Subject, skipped: u64, text: fmt::Arguments<'_>) {
+    pub(crate) fn log_after(
+        &mut self,
+        level: Level,
+        subject: Subject,
+        skipped: u64,
+        text: fmt::Arguments<'_>,
+    ) {
         if skipped == 0 {
-            return self.log(Level::Debug, subject, text);
+            return self.log(level, subject, text);
         }
-        self.log(Level::Debug, subject, format_args!("{text} ({skipped} earlier lines skipped)"));
+        self.log(level, subject, format_args!("{text} ({skipped} earlier lines skipped)"));
     }
 }

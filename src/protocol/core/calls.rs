@@ -237,6 +237,7 @@ impl Core {
         out: &mut Output,
     ) -> Result<u64, Error> {
         self.write(now, out, |core| maps::set(&mut core.cx, key, value, deadline))?
+            .inspect_err(|error| self.log_refusal(now, key, error, out))
     }
 
     /// Like [`Core::set`], but fails if this node is overloaded.
@@ -252,7 +253,8 @@ impl Core {
         out: &mut Output,
     ) -> Result<u64, Error> {
         check_not_reserved(key)?;
-        self.check_not_overloaded(now)?;
+        self.check_not_overloaded(now)
+            .inspect_err(|error| self.log_refusal(now, key, error, out))?;
         self.set_any(now, key, value, deadline, out)
     }
 
@@ -302,7 +304,9 @@ impl Core {
         for key in changes.keys() {
             check_not_reserved(key)?;
         }
+        let key = changes.keys().next().copied().unwrap_or_default();
         self.write(now, out, |core| maps::set_many(&mut core.cx, changes))?
+            .inspect_err(|error| self.log_refusal(now, key, error, out))
     }
 
     /// Like [`Core::set_many`], but each member applies the changes atomically.
@@ -318,7 +322,9 @@ impl Core {
         for key in changes.keys() {
             check_not_reserved(key)?;
         }
+        let key = changes.keys().next().copied().unwrap_or_default();
         self.write(now, out, |core| maps::update(&mut core.cx, changes))?
+            .inspect_err(|error| self.log_refusal(now, key, error, out))
     }
 
     /// Makes the cluster forget a peer that has failed or left.
@@ -482,15 +488,7 @@ impl Core {
         match self.keyring() {
             None => log_at!(out, Info, Transport, "the keyring was removed: encryption is off"),
             Some(keyring) => {
-                let ids: Vec<String> = keyring.keys().map(|key| key.id().to_string()).collect();
-                let ids = ids.join(", ");
-                let mode = keyring.encryption();
-                log_at!(
-                    out,
-                    Info,
-                    Transport,
-                    "the keyring has changed: {ids} (encryption: {mode})"
-                );
+                log_at!(out, Info, Transport, "the keyring has changed: {}", keyring.summary());
             }
         }
     }

@@ -15,6 +15,7 @@ mod address;
 mod calls;
 mod layers;
 mod saving;
+mod symptoms;
 mod table;
 
 use std::net::SocketAddr;

@@ -1,10 +1,12 @@
 //! The calls with which the runtime and the simulator keep a data directory up to date.
 
-use std::io;
+use std::time::Duration;
+use std::{fmt, io};
 
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::protocol::context::output::Output;
+use crate::protocol::context::symptoms::{LONG_WAIT, Symptom};
 use crate::protocol::core::Core;
 use crate::protocol::join::SavedTable;
 use crate::protocol::logging::log_at;
@@ -106,6 +108,8 @@ impl Core {
         lost: LostFiles,
         out: &mut Output,
     ) -> Option<Save> {
+        let took = self.saver()?.busy_for(now);
+        self.warn_if_slow(now, format_args!("checking the files in"), took, out);
         self.saver.as_mut()?.end_check(now, lost, out);
         if let Some((last_change, missed)) = self.saver.as_mut()?.take_missed_time(now, wall_ms) {
             self.step(now, out, |core| {
@@ -124,9 +128,41 @@ impl Core {
     }
 
     /// Records the outcome of a save.
-    pub(crate) fn end_save(&mut self, save: &Save, result: io::Result<()>, out: &mut Output) {
+    pub(crate) fn end_save(
+        &mut self,
+        now: Instant,
+        save: &Save,
+        result: io::Result<()>,
+        out: &mut Output,
+    ) {
         if let Some(saver) = &mut self.saver {
+            let before = self.cx.stats.saved_bytes;
+            let took = saver.busy_for(now);
+            let has_succeeded = result.is_ok();
             saver.end(save, result, &mut self.cx.stats, out);
+            if has_succeeded {
+                let bytes = self.cx.stats.saved_bytes - before;
+                self.warn_if_slow(now, format_args!("saving {bytes} bytes to"), took, out);
+            }
+        }
+    }
+
+    fn warn_if_slow(
+        &mut self,
+        now: Instant,
+        action: fmt::Arguments<'_>,
+        took: Duration,
+        out: &mut Output,
+    ) {
+        if took >= LONG_WAIT
+            && let Some(path) = &self.cx.config.data_dir
+        {
+            let path = path.display();
+            let text = format_args!(
+                "{action} the data directory {path} took {took:.1?}, which delays writers that \
+                 wait for confirmation; check the disk"
+            );
+            self.cx.symptoms.log(now, Symptom::SlowSave, out, text);
         }
     }
 }

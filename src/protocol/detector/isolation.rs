@@ -8,8 +8,9 @@ use crate::instant::AwakeInstant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::detector::suspicion::round_with;
-use crate::protocol::logging::log_at;
+use crate::protocol::logging::{is_on, log_at};
 use crate::protocol::membership;
+use crate::protocol::wire::NO_KEY;
 
 /// The maximum number of intervals by which dropped datagrams can delay a failure. There has to be
 /// a limit, because the kernel's drop counter includes junk that anyone can send.
@@ -93,14 +94,27 @@ impl Isolation {
         };
         self.deadline = Some(cx.awake + wait);
         cx.out.events.push(Event::Isolated);
-        log_at!(
-            cx.out,
-            Warn,
-            Detector,
-            "isolated: no datagrams are arriving from any member; a firewall may be blocking UDP, \
-             `bind` or `advertise` may be wrong, or every other member may have stopped; will keep \
-             trying"
-        );
+        if is_on!(cx.out, Warn, Detector) {
+            let cause = self.likely_cause(cx);
+            log_at!(cx.out, Warn, Detector, "isolated: {cause}; will keep trying");
+        }
+    }
+
+    fn likely_cause(&self, cx: &Context) -> String {
+        if let Some((at, reason)) = cx.last_key_mismatch
+            && Some(at) >= self.last_heard
+        {
+            return format!("datagrams are arriving, but this node refuses them: {reason}");
+        }
+        let keys = if cx.seal.key_id() == NO_KEY {
+            ""
+        } else {
+            "the members may no longer accept this node's primary key (their logs would say so), "
+        };
+        format!(
+            "no datagrams are arriving from any member; {keys}a firewall may be blocking UDP, \
+             `bind` or `advertise` may be wrong, or every other member may have stopped"
+        )
     }
 
     pub(crate) fn next_deadline(&self) -> Option<AwakeInstant> {

@@ -698,9 +698,10 @@ fn next_readiness(cx: &mut Context, facts: Facts) -> Readiness {
         debug!(
             cx,
             Join,
-            "readiness goes from {:?} to {next:?} (role: {role:?}, heard: {heard:?}, waited: \
-             {waited:?}, fetch: {fetch:?})",
-            cx.readiness
+            "readiness goes from {:?} to {next:?} (heard: {heard:?}, waited: {waited:?}, fetch: \
+             {fetch:?}); this node {}",
+            cx.readiness,
+            role.explain()
         );
     }
     next

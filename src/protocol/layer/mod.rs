@@ -7,7 +7,7 @@
 pub(crate) mod departure_gossip;
 
 use std::any::Any;
-use std::fmt::Debug;
+use std::fmt::{self, Debug};
 use std::time::Duration;
 
 use crate::config::Config;
@@ -16,6 +16,7 @@ use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
 use crate::protocol::context::departures::Departures;
+use crate::protocol::context::symptoms::Symptom;
 use crate::protocol::membership::maps;
 use crate::protocol::state::{Entry, Map, Members};
 use crate::protocol::wire::Departure;
@@ -141,6 +142,11 @@ impl Maps<'_> {
     /// Deletes one of this node's reserved keys.
     pub(crate) fn delete(&mut self, key: &str) {
         maps::delete(self.0, key);
+    }
+
+    #[inline(always)]
+    pub(crate) fn log(&mut self, symptom: Symptom, text: fmt::Arguments<'_>) {
+        self.0.symptoms.log(self.0.now, symptom, &mut self.0.out, text);
     }
 
     /// Counts a refusal for a member's entry that the layer can't use.

@@ -16,7 +16,7 @@ use crate::instant::Instant;
 use crate::member::{MemberState, Name, PeerAddr};
 use crate::protocol::context::incidents::Incident;
 use crate::protocol::context::{Context, Notice};
-use crate::protocol::logging::log_at;
+use crate::protocol::logging::{is_on, log_at};
 use crate::protocol::state::{Change, Listed, Members, Peer, ServedMap};
 
 /// A newcomer can take a name from a live member only after this many intervals. If it merely seems
@@ -89,10 +89,20 @@ fn announce(cx: &mut Context, peer: PeerAddr, phi: Option<f64>) {
         cx.notify(Notice::ReportedFailed { peer, generation });
     }
     match listed {
-        Listed::Alive => log_at!(cx.out, Info, Membership, "{} is alive", name.at(peer)),
+        Listed::Alive => log_at!(
+            cx.out,
+            Info,
+            Membership,
+            "{} is alive{}",
+            name.at(peer),
+            in_zone(&cx.members, peer)
+        ),
         Listed::Failed => log_at!(cx.out, Info, Membership, "{} has failed", name.at(peer)),
         Listed::Left => log_at!(cx.out, Info, Membership, "{} has left", name.at(peer)),
         _ => {}
+    }
+    if is_on!(cx.out, Debug, Replication) {
+        note_outage(cx, peer, listed);
     }
     let event = match listed {
         Listed::Joining | Listed::Restarting => Event::NewPeer { peer, generation },
@@ -102,6 +112,30 @@ fn announce(cx: &mut Context, peer: PeerAddr, phi: Option<f64>) {
         Listed::Forgotten => Event::PeerForgotten { peer, name, generation },
     };
     cx.out.events.push(event);
+}
+
+fn in_zone(members: &Members, peer: PeerAddr) -> String {
+    match members.zone(peer) {
+        Some(zone) => format!(", in the zone {}", zone.as_str()),
+        None if members.zone(members.me()).is_some() => ", without a zone".to_owned(),
+        None => String::new(),
+    }
+}
+
+fn note_outage(cx: &mut Context, peer: PeerAddr, listed: Listed) {
+    let name = cx.members.name(peer).to_string();
+    let now = cx.adjusted_wall_micros();
+    if listed == Listed::Alive {
+        cx.outages.end(&name, now);
+    } else if listed == Listed::Failed {
+        // The outage began about this many intervals before it was reported.
+        let mut intervals = 1.0 + cx.config.detector.tolerance;
+        if cx.members.is_out_of_reach(peer) && cx.members.len() > 1 {
+            intervals += cx.config.detector.isolation;
+        }
+        let delay = cx.config.interval.mul_f64(intervals);
+        cx.outages.begin(name, now.saturating_sub(delay.as_micros() as u64));
+    }
 }
 
 fn forget(cx: &mut Context, peer: PeerAddr) {

@@ -319,8 +319,13 @@ impl Saver {
         }
     }
 
+    /// How long the check or save in progress has been running.
+    pub(super) fn busy_for(&self, now: Instant) -> Duration {
+        self.began.map_or(Duration::ZERO, |began| now - began)
+    }
+
     fn is_stuck(&self, now: Instant) -> bool {
-        self.began.is_some_and(|began| now - began >= STALL)
+        self.busy_for(now) >= STALL
     }
 
     fn keys_to_save(&self, cx: &Context, epoch_ms: i64) -> Option<Keys> {

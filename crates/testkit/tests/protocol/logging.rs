@@ -1,6 +1,6 @@
 //! A node explains its decisions, and says nothing while there are none.
 
-use grapevine::sim::{Faults, Link, Sim};
+use grapevine::sim::{DiskFaults, Faults, Link, Sim};
 use grapevine::{Node, SharedKeys, Topic};
 use grapevine_testkit::nodes::{addr, at, cluster, member};
 use grapevine_testkit::{ms, secs, unchecked_sim};
@@ -72,7 +72,8 @@ fn join_says_what_it_is_waiting_for() {
         "resolves to",
         "has answered",
         "sign of life from m2",
-        "Fetching to Ready (role: Follower",
+        "Fetching to Ready (",
+        "this node isn't a seed, so it can only join",
     ] {
         assert_says(&sim, &["DEBUG grapevine::join", text]);
     }
@@ -101,6 +102,7 @@ fn transfer_says_when_it_times_out_moves_and_gives_up() {
     sim.run_for(secs(60));
     assert_says(&sim, &["request to m0", "timed out", "nothing has come back"]);
     assert_says(&sim, &["path to m0", "is silent"]);
+    assert_eq!(count(&sim, &["is silent", "% loss"]), 0);
     assert_says(&sim, &["a large value of m0", "moves to"]);
     assert_says(&sim, &["giving up on a large value of m0"]);
 }
@@ -173,6 +175,75 @@ fn logging_changes_nothing() {
         sim.engine().trace_hash()
     });
     assert_eq!(quiet, recorded);
+}
+
+#[test]
+fn limits_that_refuse_writes_are_logged_sparingly() {
+    let (sim, nodes) = recorded_cluster(1);
+    let large = "secret".repeat(20_000);
+    nodes[0].set(&"k".repeat(300), &1).unwrap_err();
+    assert_eq!(count(&sim, &["refused"]), 0);
+    for _ in 0..10 {
+        nodes[0].set("own", &large).unwrap_err();
+        SharedKeys::new(&nodes[0]).unwrap().set("flag", &large).unwrap_err();
+        Topic::new(&nodes[0], "news").unwrap().publish(&large).unwrap_err();
+    }
+    for target in ["own", "flag", "news"] {
+        assert_eq!(count(&sim, &["WARN", target, "limits.value_bytes"]), 1);
+    }
+    assert_eq!(count(&sim, &["secret"]), 0);
+}
+
+#[test]
+fn lost_conflict_is_logged_but_no_overwrite() {
+    for ahead_ms in [0, 120_000] {
+        let (sim, nodes) = recorded_cluster(2);
+        let rival = sim.start_with_clock(member("rival", 2), ahead_ms).unwrap();
+        let [loser, winner] = [&nodes[1], &rival].map(|node| SharedKeys::new(node).unwrap());
+        loser.set("earlier", &1).unwrap();
+        sim.run_for(secs(10));
+        sim.isolate(nodes[1].addr());
+        sim.run_for(secs(3));
+        loser.set("flag", &1).unwrap();
+        loser.set("later", &1).unwrap();
+        sim.run_for(secs(10));
+        winner.set("earlier", &2).unwrap();
+        winner.set("flag", &2).unwrap();
+        sim.run_for(secs(1));
+        sim.heal();
+        sim.run_for(secs(20));
+        winner.set("later", &2).unwrap();
+        sim.run_for(secs(1));
+        assert_says(&sim, &["DEBUG", "flag", "lost a conflict: rival"]);
+        assert_eq!(count(&sim, &["lost a conflict"]), 1);
+        assert_eq!(count(&sim, &["lost a conflict", "ahead"]) > 0, ahead_ms > 0);
+    }
+}
+
+#[test]
+fn timeouts_and_lost_messages_name_the_peer() {
+    let (sim, nodes) = recorded_cluster(2);
+    let topics = [0, 1].map(|index| Topic::new(&nodes[index], "news").unwrap());
+    topics[1].publish(&1).unwrap();
+    sim.run_for(secs(1));
+    nodes[1].stop();
+    let write = SharedKeys::new(&nodes[0]).unwrap().set("flag", &1).unwrap();
+    write.wait_replicated(secs(1)).unwrap_err();
+    nodes[0].ping("m1", secs(1)).unwrap_err();
+    sim.start(member("m1", 1)).unwrap().wait_until(secs(20), |_| false);
+    assert_says(&sim, &["WARN", "no other member has a copy", "last asked m1"]);
+    assert_says(&sim, &["DEBUG", "a ping got no answer", "m1"]);
+    assert_says(&sim, &["WARN", "missed messages", "m1"]);
+}
+
+#[test]
+fn zone_and_slow_disk_are_logged() {
+    let (sim, _nodes) = recorded_cluster(1);
+    sim.set_disk_faults("disk", DiskFaults::NONE.with_delay(secs(3)));
+    let _node = sim.start(member("m1", 1).zone("eu").data_dir("disk")).unwrap();
+    sim.run_for(secs(10));
+    assert_says(&sim, &["INFO", "m1 (", "is alive, in the zone eu"]);
+    assert_says(&sim, &["WARN", "bytes to the data directory disk took 3.0s"]);
 }
 
 fn recorded_cluster(size: u8) -> (Sim, Vec<Node>) {

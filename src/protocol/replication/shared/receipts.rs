@@ -197,6 +197,11 @@ impl Receipts {
         Ok(())
     }
 
+    /// The peer that got the last handover.
+    pub(crate) fn asked(&self) -> Option<PeerAddr> {
+        self.asked
+    }
+
     /// Whether a receipt is still needed.
     pub(crate) fn is_waiting(&self) -> bool {
         let confirmed = self.leaving.as_ref().map_or(self.replicated, |it| it.handed_over);

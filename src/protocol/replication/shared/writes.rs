@@ -7,8 +7,9 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
+use crate::protocol::context::symptoms::{Symptom, symptom};
 use crate::protocol::context::{Context, Notice, ROUTINE_WITHIN, Urgency};
-use crate::protocol::logging::log_at;
+use crate::protocol::logging::{debug, is_on, log_at};
 use crate::protocol::membership::maps;
 use crate::protocol::state::{KEPT_DELETIONS, Keep, MAX_RANKED, SharedRecord, Stamp};
 use crate::protocol::wire::{SharedContent, SharedItem};
@@ -28,6 +29,8 @@ const CROWDED_TOMBSTONES: usize = 2 * MAX_RANKED;
 const MOST_TOMBSTONES: usize = CROWDED_TOMBSTONES + MAX_RANKED / 2;
 /// Wall clocks that differ by more seconds than this get a warning.
 const MAX_SKEW: u64 = 600;
+/// A difference of this many seconds gets a debug line.
+const NOTABLE_SKEW: u64 = 2;
 /// Timestamps that are further ahead (about 285 years) are refused, so that there is always room
 /// for a later one.
 const MAX_MICROS_AHEAD: u64 = 1 << 53;
@@ -76,6 +79,12 @@ pub(crate) fn write(
         }
         let record = new_record(cx, change, &writer, wall_clock);
         if record.is_tombstone() && cx.table.rivals_of(&record) >= CROWDED_TOMBSTONES {
+            symptom!(
+                cx,
+                Symptom::TooManyDeletions,
+                "refused to delete a shared key, because {CROWDED_TOMBSTONES} deletions are still \
+                 spreading; delete keys more slowly"
+            );
             return Err(Error::Overloaded { retry_after: cx.config.interval });
         }
         cx.table.count_replacement(&mut after, &change.key, &record);
@@ -213,6 +222,9 @@ pub(crate) fn restore(
         return Err(Refusal::MemoryFull);
     }
     warn_if_ahead(cx, &key, &record);
+    if is_on!(cx.out, Debug, Replication) {
+        log_lost_conflict(cx, &key, record.stamp());
+    }
     match source {
         Some(source) => store_news(cx, &key, record, source),
         None => store(cx, &key, record),
@@ -350,5 +362,43 @@ fn warn_if_ahead(cx: &mut Context, key: &str, record: &SharedRecord) {
             "the shared key {key:?} was written {seconds} s in the future, so that write wins over \
              concurrent ones even if they are later; check the clocks of this host and of {writer}"
         );
+    } else if (NOTABLE_SKEW..=MAX_SKEW).contains(&seconds) {
+        symptom!(
+            cx,
+            Symptom::ClockAhead,
+            "{}'s write to the shared key {key:?} is dated {seconds} s in the future, so it wins \
+             over concurrent ones; check the clocks of this host and of the key's writers",
+            stamp.writer
+        );
     }
+}
+
+/// Logs if `winner` is about to replace a write by this node that its writer can't have seen.
+fn log_lost_conflict(cx: &mut Context, key: &str, winner: Stamp<'_>) {
+    let Some(outage) = cx.outages.of(winner.writer) else { return };
+    let Some(loser) = cx.table.get(key).map(SharedRecord::stamp) else { return };
+    let now = cx.adjusted_wall_micros();
+    let seconds_ahead = winner.written().saturating_sub(now) / 1_000_000;
+    let is_ahead = seconds_ahead >= NOTABLE_SKEW;
+    // A wrong clock hides when the winner was written, so its arrival has to do.
+    let has_just_returned =
+        Duration::from_micros(now.saturating_sub(outage.end)) < cx.config.interval * 5;
+    let is_concurrent = outage.contains(&loser.written())
+        && (winner.written() < outage.end || (is_ahead && has_just_returned));
+    if !is_concurrent || loser.writer != cx.members.name(cx.me()).to_string() {
+        return;
+    }
+    let clock = if is_ahead {
+        format!(", by a clock that is at least {seconds_ahead} s ahead of this host's")
+    } else {
+        String::new()
+    };
+    debug!(
+        cx,
+        Replication,
+        "this node's write to the shared key {key:?} has lost a conflict: {} also wrote it while \
+         the two were out of touch, and that write is dated {:.1?} later{clock}",
+        winner.writer,
+        Duration::from_micros(winner.timestamp.saturating_sub(loser.timestamp))
+    );
 }
