@@ -88,6 +88,8 @@ pub fn run() -> Result<(), Failure> {
 fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let args = &configuration.args;
     let settings = &configuration.settings;
+    // The parent may crash as soon as other members can see this one.
+    let parent = rustix::process::getppid();
     logging::set_filter(args.log.as_deref());
     variables::check()?;
     system::allow_open_files();
@@ -156,7 +158,7 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let control =
         control.map(|control| control.serve(&agent)).transpose().map_err(thread_failed)?;
     let output = if args.stdio {
-        session::over_stdio(&agent, events)
+        session::over_stdio(&agent, events, parent)
     } else {
         print_events(&agent, events, args.json)
     };

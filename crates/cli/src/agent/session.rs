@@ -76,6 +76,8 @@ struct Following {
 
 /// Serves a client of the control socket until it disconnects.
 pub fn over_socket(agent: &Arc<Agent>, client: Client, stream: UnixStream) -> io::Result<()> {
+    // On macOS, this fails if the client has already closed the connection.
+    let _ = stream.set_write_timeout(Some(SLOW));
     let stream = Arc::new(stream);
     let writer = Writer::new(Timed { output: SharedStream(stream.clone()), client });
     let mut session = Session::new(agent, client, writer);
@@ -123,19 +125,26 @@ struct Timed<W> {
 impl<W: Write> Write for Timed<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let begun = Instant::now();
-        let written = self.output.write(bytes);
-        let took = begun.elapsed();
-        if took >= SLOW {
+        loop {
+            let attempted = Instant::now();
+            let written = self.output.write(bytes);
+            if attempted.elapsed() < SLOW / 2 {
+                return written;
+            }
             log_limited!(
                 target: module_path!(),
                 Level::Warn,
                 self.client.process_id(),
-                "{} took {took:.1?} to read from its connection, which held up its replies, \
-                 events and calls",
-                self.client
+                "{} has fallen {:.1?} behind in reading its connection, which holds up its \
+                 replies, events and calls",
+                self.client,
+                begun.elapsed()
             );
+            // A socket's timeout only serves to name a client while it hangs.
+            if !written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+                return written;
+            }
         }
-        written
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -144,9 +153,8 @@ impl<W: Write> Write for Timed<W> {
 }
 
 /// Serves the line protocol over standard input and output, with all events from the first one on.
-pub fn over_stdio(agent: &Arc<Agent>, events: Events) -> io::Result<()> {
+pub fn over_stdio(agent: &Arc<Agent>, events: Events, parent: Option<Pid>) -> io::Result<()> {
     let agent = agent.clone();
-    let parent = getppid();
     let writing = agent.writing();
     let watcher = agent.clone();
     thread::Builder::new().name("hang-up".to_owned()).spawn(move || {
