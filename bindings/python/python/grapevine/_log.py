@@ -17,6 +17,7 @@ import sys
 import termios
 import threading
 import time
+import traceback
 from collections.abc import Iterator
 from typing import Any, Callable
 
@@ -31,7 +32,8 @@ PATIENCE = 1.0
 ROOM_STEP = 0.02
 # More than the library queues, so that a flush gets everything but still ends.
 MAX_BATCH = 2048
-# A writable pipe may only have room for 4 kB, so a traceback waits until it has this few bytes.
+# A writable pipe may only have room for 4 kB, so a large traceback waits until it is nearly empty.
+LARGE = 3000
 NEARLY_EMPTY = 16 << 10
 
 
@@ -146,22 +148,23 @@ class Log:
         if not logger.isEnabledFor(level):
             return
         handlers = [handler for handler in _handlers(logger) if level >= handler.level]
-        has_traceback = cause is not None
+        raised = None if cause is None else (type(cause), cause, cause.__traceback__)
+        lines = traceback.format_exception(*raised) if raised else []
+        is_large = sum(map(len, lines)) > LARGE
 
         def has_room() -> bool:
-            return not any(_is_blocked(handler, has_traceback) for handler in handlers)
+            return not any(_is_blocked(handler, is_large) for handler in handlers)
 
         while self._wait_until(has_room):
             with self._turn():
                 if has_room():
                     return logger.log(level, text, *arguments, exc_info=cause, stacklevel=3)
-        raised = None if cause is None else (type(cause), cause, cause.__traceback__)
         record = logger.makeRecord(logger.name, level, __file__, 0, text, arguments, raised)
         if not logger.filter(record):
             return
         with self._turn():
             for handler in handlers:
-                if _is_blocked(handler, has_traceback):
+                if _is_blocked(handler, is_large):
                     _try_to_send(handler, record)
                 else:
                     handler.handle(record)
@@ -205,7 +208,7 @@ def _handlers(logger: logging.Logger) -> list[logging.Handler]:
     return handlers
 
 
-def _is_blocked(handler: Any, has_traceback: bool) -> bool:
+def _is_blocked(handler: Any, is_large: bool) -> bool:
     poll = select.poll()
     try:
         descriptor = handler.stream.fileno()
@@ -213,7 +216,7 @@ def _is_blocked(handler: Any, has_traceback: bool) -> bool:
         # gevent's version may report nothing unless it gets some time.
         events = poll.poll(1)
         is_writable = events == [(descriptor, select.POLLOUT)]
-        if is_writable and has_traceback and stat.S_ISFIFO(os.fstat(descriptor).st_mode):
+        if is_writable and is_large and stat.S_ISFIFO(os.fstat(descriptor).st_mode):
             unread = fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4))
             return int.from_bytes(unread, sys.byteorder) > NEARLY_EMPTY
         return not events
