@@ -132,7 +132,10 @@ pub(crate) struct Overflow {
 impl fmt::Display for Overflow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Overflow { len, bytes } = self;
-        write!(f, "it reads too slowly, and its queue is full ({len} waiting, {bytes} bytes)")
+        write!(
+            f,
+            "they come faster than it reads, and its queue is full ({len} waiting, {bytes} bytes)"
+        )
     }
 }
 

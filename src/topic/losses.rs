@@ -80,9 +80,9 @@ impl Losses {
             if let Some(Doubt { departure, .. }) = overdue {
                 has_lost = true;
                 let peer = departure.peer;
-                let name = maps.members().name(peer);
+                let name = maps.members().label(peer);
                 let fate = if departure.has_left { "left" } else { "failed or restarted" };
-                log_loss(maps, format_args!("the publisher {name} at {peer} has {fate}"));
+                log_loss(maps, format_args!("the publisher {name} has {fate}"));
             }
             questions = self.doubts.values().map(|doubt| doubt.at(now)).collect();
         }

@@ -791,7 +791,7 @@ pub struct AgentArgs {
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub settings: SettingArgs,
-    /// A shell command that prints seeds, each as an IP address or HOST:PORT. It runs about ten
+    /// A shell command that prints seeds, each as an IP address or HOST:PORT. It runs 15 to 20
     /// times a minute until the agent has joined, and about once a minute after that. Use the same
     /// command on every member.
     #[arg(

@@ -23,7 +23,7 @@ use crate::work::{Need, Permit};
 /// How long a one-way message may run once it is accepted. Its sender isn't waiting, so this only
 /// keeps a hung handler from holding its slot forever.
 const MESSAGE_TIME: Duration = Duration::from_secs(600);
-/// A call that expires after less time in a queue was nearly out of time when it arrived.
+/// A call that expires after less time than this was nearly out of time when it arrived.
 const BACKLOG: Duration = Duration::from_millis(100);
 
 /// A call to local handlers.
@@ -160,7 +160,8 @@ impl Timing {
                 let is_late = waited + ran >= timeout;
                 let is_slow = waited + ran >= SLOW;
                 if is_late || is_slow {
-                    let level = if is_late && is_slow { Level::Warn } else { Level::Debug };
+                    let level =
+                        if is_late && timeout >= BACKLOG { Level::Warn } else { Level::Debug };
                     log_limited!(
                         level,
                         pattern,

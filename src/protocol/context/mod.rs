@@ -143,7 +143,7 @@ pub(crate) struct Context {
     pub(crate) debug_limits: DebugLimits,
     pub(crate) symptoms: Symptoms,
     pub(crate) outages: Outages,
-    /// The last datagram that was refused because of its encryption.
+    /// The last datagram from a member that was refused because of its encryption.
     pub(crate) last_key_mismatch: Option<(AwakeInstant, Refusal)>,
     /// Reserved keys that have changed since the layers last ran. `None` if there are no layers.
     pub(crate) reserved_changes: Option<Vec<(PeerAddr, Key)>>,
@@ -462,7 +462,10 @@ impl Context {
     pub(crate) fn refuse(&mut self, reason: Refusal, from: SocketAddr) {
         let count = self.stats.refused.count(reason);
         let name = reason.as_str();
-        if matches!(reason, Refusal::UnknownKey | Refusal::Unencrypted) {
+        if is_on!(self.out, Warn, Detector)
+            && matches!(reason, Refusal::UnknownKey | Refusal::Unencrypted)
+            && self.members.get(from.into()).is_some()
+        {
             self.last_key_mismatch = Some((self.awake, reason));
         }
         if self.refusal_logs[reason as usize].allows_once_a_minute(self.now) {

@@ -25,6 +25,8 @@ pub(crate) enum Symptom {
     TableFull,
     TooLarge,
     TooManyDeletions,
+    /// The refusal itself has a warning, but that only names the sender.
+    SkippedEntries,
     Overloaded,
     PublishWait,
     PublishStall,
@@ -53,6 +55,7 @@ impl Symptom {
     fn level(self) -> Level {
         match self {
             Symptom::Overloaded
+            | Symptom::SkippedEntries
             | Symptom::PublishWait
             | Symptom::BrieflyUnconfirmed
             | Symptom::JoinOverflow

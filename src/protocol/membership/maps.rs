@@ -8,6 +8,7 @@ use crate::config::{Limits, MAX_KEY_BYTES};
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
+use crate::protocol::context::symptoms::{Symptom, symptom};
 use crate::protocol::context::{Context, Notice, ROUTINE_WITHIN, Urgency};
 use crate::protocol::membership::view;
 use crate::protocol::path::Path;
@@ -239,6 +240,15 @@ pub(crate) fn apply(
         }
     });
     cx.key_cache = keys;
+    if let Some(reason) = refused.first() {
+        symptom!(
+            cx,
+            Symptom::SkippedEntries,
+            "this node lacks {} new entries of {}, so reads here miss them: {reason}",
+            refused.len(),
+            cx.members.label(owner)
+        );
+    }
     for reason in refused {
         cx.refuse(reason, source.to);
     }

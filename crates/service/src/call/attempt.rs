@@ -33,6 +33,16 @@ use crate::work::{Cause, Need, Permit, Phase, Role};
 const RECONNECTIONS: usize = 16;
 /// How much earlier than its caller a provider may time out, due to rounding and clock drift.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
+/// The errors of a provider that aren't the application's own.
+const SYSTEM_CODES: [&str; 7] = [
+    code::TIMED_OUT,
+    code::RESULT,
+    code::OVERLOADED,
+    code::CONNECTION_LOST,
+    code::TOO_LARGE,
+    "command_not_run",
+    "command_timed_out",
+];
 
 /// A call in progress.
 pub(crate) struct Attempt {
@@ -445,16 +455,15 @@ impl Attempt {
             Reply::Error(error) => {
                 let may_be_repeated = self.idempotent && error.may_be_repeated();
                 let error = self.error_of(error, fields, provider);
-                if let ActError::TimedOut { after } = error {
+                if SYSTEM_CODES.contains(&error.code()) {
                     log_limited!(
                         Level::Debug,
                         provider.addr,
-                        "{provider} answered that {} timed out there (the call's timeout is \
-                         {after:.1?})",
-                        self.describe(fields)
+                        "{provider} answered {} with {}; its log says why",
+                        self.describe(fields),
+                        error.code()
                     );
                 }
-
                 let time_left = self.deadline.saturating_duration_since(sync::now());
                 if error.code() == code::TIMED_OUT && time_left < DEADLINE_MARGIN {
                     // This provider has used up the time, so the next one must not get the blame.

@@ -82,7 +82,7 @@ impl Retired {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Retired::Gone => "its node has failed or left",
-            Retired::Withdrawn => "it has withdrawn its actions",
+            Retired::Withdrawn => "it no longer offers any action",
         }
     }
 }
@@ -247,7 +247,13 @@ impl Connection {
                 return;
             }
             // Usually this means that the call timed out.
-            self.common.counters.refuse("late_response", Some(addr), &"the call is already over");
+            let problem = format_args!(
+                "a result of {} bytes came after its call had ended; the handler or the link is \
+                 slow, or the timeout is too short (`service.timeout` is {:?})",
+                response.outcome.map_or(0, str::len),
+                self.common.config.timeout
+            );
+            self.common.counters.refuse("late_response", Some(addr), &problem);
             return;
         };
         let reply = match response.outcome {

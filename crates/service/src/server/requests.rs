@@ -505,7 +505,9 @@ impl Job {
             "it is {len} bytes long (the limit is {limit}); split it, or raise \
              `service.message_bytes` on both nodes"
         );
-        log_limited!(Level::Warn, (), "cannot send the result of a call: {problem}");
+        let action =
+            self.targets.first().map_or("a call to all".into(), |it| it.pattern.to_string());
+        log_limited!(Level::Warn, action, "cannot send the result of {action}: {problem}");
         seneca::answer(&self.head, now, &Err(ActError::InvalidResult(problem)))
     }
 

@@ -385,7 +385,7 @@ fn log_lost_conflict(cx: &mut Context, key: &str, winner: Stamp<'_>) {
         Duration::from_micros(now.saturating_sub(outage.end)) < cx.config.interval * 5;
     let is_concurrent = outage.contains(&loser.written())
         && (winner.written() < outage.end || (is_ahead && has_just_returned));
-    if !is_concurrent || loser.writer != cx.members.name(cx.me()).to_string() {
+    if !is_concurrent || cx.members.name(cx.me()) != loser.writer {
         return;
     }
     let clock = if is_ahead {

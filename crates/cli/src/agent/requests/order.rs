@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use grapevine_service::log_limited;
+use log::Level;
 use parking_lot::{Condvar, Mutex};
 
 use crate::protocol::ReplyError;
@@ -58,6 +60,8 @@ impl Ticket {
             if self.turn.wait_until(&mut tickets, deadline).timed_out() {
                 let text = "earlier requests on this connection are still waiting; publish more \
                             slowly, or use a longer timeout";
+                drop(tickets);
+                log_limited!(target: module_path!(), Level::Debug, (), "refusing a request: {text}");
                 return Err(ReplyError::overloaded(text.to_owned()));
             }
         }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use grapevine::Error;
 use grapevine_service::log_limited;
+use grapevine_service::logging::SLOW;
 use grapevine_service::{self as service, Context, Pattern, Service};
 use log::Level;
 use parking_lot::Mutex;
@@ -141,7 +142,19 @@ impl Runner {
     /// half for the command or for another provider.
     fn wait_for_job(jobs: &Arc<Jobs>, context: &Context) -> Result<Job, service::Failure> {
         let patience = context.time_left() / 2;
+        let begun = Instant::now();
         let job = jobs.take(patience, context);
+        let waited = begun.elapsed();
+        if waited >= (patience / 4).min(SLOW) {
+            let pattern = context.pattern();
+            log_limited!(
+                Level::Debug,
+                pattern,
+                "a call for {pattern} waited {waited:.1?} for one of {} --serve-jobs, which counts \
+                 as its handler's time",
+                jobs.limit()
+            );
+        }
         if context.should_fail_over() {
             let text = "the agent is stopping, so the command was not run";
             return Err(service::Failure::new("withdrawn", text).not_run());
@@ -232,6 +245,13 @@ impl Runner {
                 failure("bad_result", format!("did not print a result: {problem}"))
             }),
             Stopped::Ended(status) => {
+                if matches!(status.code(), Some(126 | 127)) {
+                    log_limited!(
+                        Level::Warn,
+                        pattern,
+                        "the shell cannot find or run the command for {pattern} ({status})"
+                    );
+                }
                 Err(failure("command_failed", format!("ended with {status}"))
                     .with_details(details(status)))
             }

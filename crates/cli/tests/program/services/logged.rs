@@ -38,3 +38,13 @@ fn standard_error_of_a_failed_command_is_logged_at_debug() {
     failure(&mut server.connect(), "cmd:fail");
     server.logs("no shelf");
 }
+
+#[test]
+fn provider_warns_of_a_missing_command_and_of_a_late_handler() {
+    let server = serving(&["cmd:missing=/no/such", "cmd:late=sleep 0.6"], &["--log", "warn"]);
+    let mut talk = server.connect();
+    failure(&mut talk, "cmd:missing");
+    server.logs("cannot find or run the command for cmd:missing");
+    talk.ask(json!({"do": "act", "message": "cmd:late", "timeout_ms": 500}));
+    server.logs("for cmd:late");
+}
