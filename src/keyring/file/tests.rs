@@ -152,7 +152,7 @@ fn valid_change_is_applied_and_invalid_one_is_not() {
     let (old, new) = (Keyring::new(key()), Keyring::new(key()));
     file.create(&old).unwrap();
     let node = Node::builder().start().unwrap();
-    let _watch = file.watch(&node, LOOK).unwrap();
+    let watch = file.watch(&node, LOOK).unwrap();
     assert_eq!(node.security().keyring(), Some(old.clone()));
     file.save(&new).unwrap();
     until("the new key is used", || node.security().keyring() == Some(new.clone()));
@@ -161,10 +161,17 @@ fn valid_change_is_applied_and_invalid_one_is_not() {
     until("the old key is used", || node.security().keyring() == Some(old.clone()));
     #[cfg(unix)]
     for bad in ["nonsense", ""] {
+        let assert_refused = || {
+            // The watcher reads a file once it has seen it twice. `reload` makes sure of a read.
+            std::thread::sleep(LOOK * 10);
+            assert!(watch.reload().is_err());
+            assert_eq!(node.security().keyring(), Some(old.clone()));
+        };
         write(&file, bad);
+        assert_refused();
         fs::set_permissions(file.path(), fs::Permissions::from_mode(0o644)).unwrap();
         write(&file, format!("{}\n", new.primary().to_base64().as_str()));
-        assert_eq!(node.security().keyring(), Some(old.clone()));
+        assert_refused();
         // A corrected mode counts as a change too.
         fs::set_permissions(file.path(), fs::Permissions::from_mode(0o600)).unwrap();
         until("the repaired file is used", || node.security().keyring() == Some(new.clone()));
@@ -175,6 +182,7 @@ fn valid_change_is_applied_and_invalid_one_is_not() {
     // On Windows, a removed file keeps its name while the watch has it open.
     until("the name is free", || file.create(&new).is_ok());
     until("the new file is used", || node.security().keyring() == Some(new.clone()));
+    watch.reload().unwrap();
 }
 
 #[test]

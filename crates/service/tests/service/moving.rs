@@ -192,11 +192,14 @@ fn a_provider_that_does_not_answer_three_times_gets_a_backoff() {
         );
         provider(&caller, &silent.addr()).unanswered == 3
     });
+    let backoff = provider(&caller, &silent.addr()).backoff;
+    assert!(backoff > Duration::ZERO || begun.elapsed() > secs(1));
     caller.client(&good.addr(), "a:1").unwrap();
     for _ in 0..20 {
+        let sent = begun.elapsed();
         let result = caller.act::<Value>("a:1,timeout$:5000");
         // The provider is tried again after a second.
-        assert!(result.is_ok() || begun.elapsed() > secs(1), "{result:?}");
+        assert!(result.is_ok() || sent > secs(1) / 2, "{result:?}");
     }
 }
 
