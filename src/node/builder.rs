@@ -201,7 +201,8 @@ impl Builder {
     ///     .bind("0.0.0.0:9000")
     ///     .seed_lookup("shop-inventory", || {
     ///         let inventory = std::fs::read_to_string("/etc/shop/hosts")?;
-    ///         inventory.lines().map(|line| line.parse().map_err(io::Error::other)).collect()
+    ///         let addresses = inventory.split_whitespace();
+    ///         addresses.map(|addr| addr.parse().map_err(io::Error::other)).collect()
     ///     })
     ///     .start()?;
     /// # Ok::<(), grapevine::Error>(())
