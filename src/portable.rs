@@ -19,6 +19,8 @@ const UNSUPPORTED_KEY: &str =
     "a map key is not a string or an integer; convert the keys, or use a list of pairs";
 const LOOKS_LIKE_BYTES: &str =
     "a map with only the key `$bytes` would be read as bytes; pass bytes, or rename the key";
+const UNPARSED_JSON: &str = "it contains a `RawValue` or an `arbitrary_precision` number, which \
+    only `serde_json` can write; parse it into a type of your own first";
 const UNKNOWN_TYPE: &str = "it contains a type that other languages can't read; use bytes instead";
 
 /// Returns the bytes that an object with only this key and this string stands for, if any.
@@ -30,6 +32,11 @@ pub(crate) fn tagged_bytes(key: &str, text: &str) -> Option<Vec<u8>> {
 pub(crate) fn is_bytes<T: ?Sized>() -> bool {
     let name = type_name::<T>().trim_start_matches('&');
     name == type_name::<Vec<u8>>() || name == type_name::<Box<[u8]>>() || name.starts_with("[u8")
+}
+
+/// Serde has no way to ask for a format, and `is_human_readable` is true for our encoder too.
+pub(crate) fn is_messagepack<S: Serializer>() -> bool {
+    type_name::<S::Error>() == type_name::<rmp_serde::encode::Error>()
 }
 
 /// Checks the nesting and the map keys of the next object, which is inside `depth` lists and maps.
@@ -133,6 +140,7 @@ macro_rules! forward_items {
 impl<S: Serializer> Serializer for Checked<S> {
     type Ok = S::Ok;
     type Error = S::Error;
+    type SerializeStruct = Checked<S::SerializeStruct>;
 
     fn serialize_f32(self, value: f32) -> Result<S::Ok, S::Error> {
         if value.is_finite() { self.0.serialize_f32(value) } else { Err(Error::custom(NOT_FINITE)) }
@@ -151,6 +159,18 @@ impl<S: Serializer> Serializer for Checked<S> {
             return self.serialize_u128(positive);
         }
         self.0.serialize_i64(value.try_into().map_err(|_| S::Error::custom(INTEGER_TOO_LARGE))?)
+    }
+
+    fn serialize_struct(
+        self,
+        name: TypeName,
+        len: usize,
+    ) -> Result<Self::SerializeStruct, S::Error> {
+        // Any other encoder would write a map with this name as its key.
+        if name.starts_with("$serde_json::private::") && is_messagepack::<S>() {
+            return Err(Error::custom(UNPARSED_JSON));
+        }
+        self.0.serialize_struct(name, len).map(Checked)
     }
 
     fn collect_str<T: Display + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
@@ -189,7 +209,6 @@ impl<S: Serializer> Serializer for Checked<S> {
         serialize_tuple_variant(name: TypeName, index: u32, variant: TypeName, len: usize)
             -> SerializeTupleVariant;
         serialize_map(len: Option<usize>) -> SerializeMap;
-        serialize_struct(name: TypeName, len: usize) -> SerializeStruct;
         serialize_struct_variant(name: TypeName, index: u32, variant: TypeName, len: usize)
             -> SerializeStructVariant;
     }

@@ -12,7 +12,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use crate::error::Error;
 pub use crate::key::Key;
 use crate::msgpack::{self, Write as _};
-use crate::portable::{BYTES_KEY, ExactNumbers, check_structure, is_bytes, tagged_bytes};
+use crate::portable::{
+    BYTES_KEY, ExactNumbers, check_structure, is_bytes, is_messagepack, tagged_bytes,
+};
 
 /// The prefix of the keys that this library sets, for example to publish a service's actions.
 /// Applications cannot set or delete them, and see them only if they [ask](is_listed) for them.
@@ -97,7 +99,9 @@ impl Value {
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Error> {
         let text = if is_bytes::<T>() { self.as_str() } else { None };
         let binary = text.map(|text| Value::binary(text.as_bytes()));
-        let decoded = msgpack::read_all(&binary.as_ref().unwrap_or(self).0).or_else(|problem| {
+        let bytes = binary.as_ref().unwrap_or(self).as_msgpack();
+        let decoded = check_array_length::<T>(bytes).and_then(|()| msgpack::read_all(bytes));
+        let decoded = decoded.or_else(|problem| {
             let json = msgpack::read_all_seed(&self.0, JsonSeed::default())?;
             T::deserialize(&json).map_err(|_| problem)
         });
@@ -253,9 +257,15 @@ impl Json {
     }
 }
 
-/// Serde has no way to ask for a format, and `is_human_readable` is true for our encoder too.
-fn is_messagepack<S: Serializer>() -> bool {
-    type_name::<S::Error>() == type_name::<rmp_serde::encode::Error>()
+/// `rmp_serde` would fill a `[u8; N]` from longer bytes, and drop the rest.
+fn check_array_length<T>(encoded: &[u8]) -> Result<(), msgpack::Problem> {
+    if type_name::<T>().starts_with("[u8;")
+        && let Ok(content) = msgpack::Reader::new(encoded).bin()
+        && content.len() != size_of::<T>()
+    {
+        return Err(format!("it is {} bytes long", content.len()));
+    }
+    Ok(())
 }
 
 fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
@@ -595,5 +605,20 @@ mod tests {
             Value::encode("x").unwrap().decode::<u8>(),
             Err(Error::Decode { found: "a string", .. })
         ));
+    }
+
+    #[test]
+    fn unparsed_json_is_refused() {
+        let raw = serde_json::value::to_raw_value(&[1]).unwrap();
+        assert!(Value::encode(&[&raw]).is_err());
+        assert_eq!(serde_json::to_string(&ExactNumbers(&raw)).unwrap(), "[1]");
+    }
+
+    #[test]
+    fn bytes_are_not_cut_to_fit_an_array() {
+        for value in [Value::encode(b"abc").unwrap(), Value::encode("abc").unwrap()] {
+            assert_eq!(&value.decode::<[u8; 3]>().unwrap(), b"abc");
+            assert!(value.decode::<[u8; 2]>().is_err());
+        }
     }
 }
