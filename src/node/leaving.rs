@@ -140,6 +140,12 @@ impl Inner {
     }
 
     fn leave(&self, total: Duration, limit: Limit) -> Result<(), Error> {
+        // If a panic or another thread has stopped the node, its port may still be open and its
+        // last save unfinished.
+        self.run_phases(total, limit).inspect_err(|_| self.stop())
+    }
+
+    fn run_phases(&self, total: Duration, limit: Limit) -> Result<(), Error> {
         let backend = &self.backend;
         backend.check_running()?;
         let timeout = self.drain(total, limit);

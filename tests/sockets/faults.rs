@@ -246,6 +246,7 @@ fn a_panic_in_a_thread_stops_the_node_and_is_reported() {
         );
         assert!(matches!(node.set("a", &1), Err(Error::ThreadPanicked(_))));
         assert!(matches!(node.leave(LONG), Err(Error::ThreadPanicked(_))));
+        assert_eq!(Arc::strong_count(&faulty), 1, "a failed leave frees the port too");
         assert!(!waiting.join().unwrap());
         let started = Instant::now();
         drop(node);
