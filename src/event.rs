@@ -336,7 +336,11 @@ impl EventFilter {
     /// The state arrives as an [`Event::PeerAlive`] for each live peer and an [`Event::Update`] for
     /// each entry that [`Node::find`](crate::node::Node::find) would return. It is replayed after
     /// [`Event::Missed`], so clear your own copy when you see that event. A peer's entries are also
-    /// replayed when it comes back. You may receive the same update twice.
+    /// replayed when it comes back.
+    ///
+    /// A replay can be ahead of the events that are still queued, so you may receive an update
+    /// twice, or an older one after it. Your copy is correct again once you have read those events.
+    /// If a value must never go back, use [`Node::watch`](crate::node::Node::watch).
     #[must_use]
     pub fn with_current_state(mut self) -> Self {
         self.wants_current_state = true;
