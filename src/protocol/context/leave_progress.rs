@@ -72,6 +72,12 @@ impl LeaveProgress {
         table.rows().get(key).is_some_and(|row| row.change <= self.changes)
     }
 
+    /// The sum for a heartbeat. A writer takes a match for a receipt, so there must be none once
+    /// the table has changes that the handover doesn't cover.
+    pub(crate) fn table_sum(&self, table: &Table) -> u64 {
+        table.sum() ^ u64::from(table.changes() > self.changes)
+    }
+
     pub(crate) fn step(&mut self, now: Instant) {
         if now < self.ends {
             let pause = (now - self.began).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);

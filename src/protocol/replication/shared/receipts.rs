@@ -87,6 +87,10 @@ impl Receipts {
         if sender.is_stranger || since > self.replicated || changes > cx.table.changes() {
             return;
         }
+        // A peer that is leaving only hands over what it had when it began.
+        if is_leaving && self.leaving.is_none() {
+            return;
+        }
         self.confirm(cx, sender, since, changes);
         // The receipt of a member that is gone may be late or a replay, and keeps nothing safe.
         if since == 0

@@ -1,10 +1,43 @@
 //! Shared keys outlive the members that wrote them.
 
-use grapevine::Error;
-use grapevine::sim::Faults;
+use grapevine::sim::{Faults, Link};
+use grapevine::{Error, Topic};
 use grapevine_testkit::ms;
 
 use super::*;
+
+#[test]
+fn confirmed_write_survives_although_the_nearest_member_was_leaving() {
+    // In some of these runs, a heartbeat falls into the handover too.
+    for offset in [0, 250, 500, 750] {
+        let sim = checked_sim(1);
+        let members = cluster(&sim, 3);
+        let slow = Link::UNLIMITED.with_bytes_per_second(32_000).with_delay(ms(30));
+        sim.set_links(addr(2).into(), slow, slow);
+        import(&members[0], 1, 1);
+        sim.run_for(secs(20) + ms(offset));
+        // A message makes the handover last.
+        Topic::new(&members[1].node, "news").unwrap().publish("bye").unwrap();
+
+        let writer = Member::new(members[0].node.clone());
+        let due = sim.elapsed() + ms(100);
+        let mut write = None;
+        let crash_once_confirmed = move |now| {
+            if now >= due {
+                let write = write.get_or_insert_with(|| import(&writer, 1, 60_000));
+                if write.wait_replicated(Duration::ZERO).is_ok() {
+                    writer.node.stop();
+                }
+            }
+        };
+        sim.with_background_task(crash_once_confirmed, || {
+            members[1].node.leave(TIMEOUT).unwrap();
+            assert!(sim.run_until(TIMEOUT, || members[0].node.ensure_running().is_err()));
+        });
+        sim.run_for(secs(5));
+        assert_eq!(members[2].get("key/0").unwrap().len(), 60_000, "offset {offset}");
+    }
+}
 
 /// dskit#539: the last writes were lost at shutdown.
 #[test]
