@@ -343,7 +343,10 @@ impl Timeouts {
     pub(super) fn due(&self, silence: &Silence) -> AwakeInstant {
         let Probes { last, count, is_confirmed, .. } = silence.probes;
         if count == 0 {
-            return silence.detector.suspect_at(&self.probe).unwrap_or(silence.since);
+            // Heartbeats that were read all at once suggest a rhythm of zero. Probing at that pace
+            // would never end, because a heartbeat during a probe doesn't correct the rhythm.
+            let timeout = silence.detector.timeout(&self.probe).max(self.interval);
+            return silence.detector.last().map_or(silence.since, |heard| heard + timeout);
         }
         let gap = if count == 1 { self.interval / 10 } else { self.interval / 4 };
         let shortest_gap =

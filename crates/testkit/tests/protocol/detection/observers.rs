@@ -60,6 +60,22 @@ fn configured_pause_also_applies_to_new_observers() {
     assert_eq!(failures(&net, &net.running()), 0);
 }
 
+#[test]
+fn backlog_of_heartbeats_causes_no_lasting_probes() {
+    let mut net = Net::new(910);
+    let detector = with!(DetectorConfig { tolerance: 300.0, ..DetectorConfig::default() });
+    let nodes = net.cluster(2, with!(Config { detector, ..config() }));
+    net.run_for(secs(20));
+    net.pause(nodes[1]);
+    net.run_for(secs(150));
+    net.resume(nodes[1]);
+    net.run_for(secs(10));
+    net.tap();
+    net.run_for(secs(5));
+    let datagrams = net.tapped().len();
+    assert!(datagrams < 40, "{datagrams}");
+}
+
 /// The member can send, but receives nothing.
 #[test]
 fn deaf_member_fails_and_notices_it() {
