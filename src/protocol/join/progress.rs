@@ -51,6 +51,8 @@ pub(super) struct Join {
     /// The address at which a seed has led to this node. It stays set, because DNS may leave out a
     /// different address each time.
     listed_as: Option<PeerAddr>,
+    /// A member that has answered at a seed's address, but advertises another one.
+    indirect_seed: Option<PeerAddr>,
     /// Whether this node had no peers when the join began. Everyone that it finds was there first.
     is_newcomer: bool,
     /// Whether this node has taken a higher generation, so that another member keeps its name.
@@ -95,6 +97,7 @@ impl Join {
             fan_out: FIRST_FAN_OUT,
             waiting_since: now,
             listed_as: None,
+            indirect_seed: None,
             is_newcomer: members.alive().is_empty(),
             has_yielded: false,
         }
@@ -268,6 +271,7 @@ impl Join {
         }
         let fan_out = self.fan_out;
         self.fan_out = (fan_out * 2).min(MAX_FAN_OUT);
+        self.keep_indirect_seed(cx);
         for seed in &mut self.seeds {
             seed.contact(cx, contacts, fan_out, Members::is_alive);
             if seed.needs_lookup(cx.now, REUSE_WHILE_NEEDED) {
@@ -285,6 +289,16 @@ impl Join {
             cx.send_probe(peer);
         }
         fan_out
+    }
+
+    /// Contacting an address again discards its last answer, but the join still has to probe the
+    /// member that gave it, and recognize that member's heartbeat.
+    fn keep_indirect_seed(&mut self, cx: &mut Context) {
+        let mut indirect: Vec<PeerAddr> = self.live_seeds(&cx.members).collect();
+        for addr in self.seeds.iter().flat_map(Seed::addresses) {
+            indirect.retain(|peer| *peer != addr);
+        }
+        self.indirect_seed = cx.rng.choice(indirect);
     }
 
     /// Logs what the join is waiting for, each time that its length has doubled.
@@ -331,7 +345,8 @@ impl Join {
         &'a self,
         members: &'a Members,
     ) -> impl Iterator<Item = PeerAddr> + 'a {
-        self.seeds.iter().flat_map(Seed::members).filter(|peer| members.is_alive(*peer))
+        let seeds = self.seeds.iter().flat_map(Seed::members).chain(self.indirect_seed);
+        seeds.filter(|peer| members.is_alive(*peer))
     }
 
     /// Notes that this node agrees with a peer on the members, and fetches any entries that the

@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
-use grapevine::internals::{Core, Engine, Instant, Output, START_MS};
+use grapevine::internals::{Core, Engine, Instant, Intruder, Outbox, Output, START_MS};
 use grapevine::{Config, MemberState, PeerAddr, Refusal};
-use grapevine_testkit::nodes::{addr, at};
-use grapevine_testkit::{Net, config, ms, secs, unchecked_sim, with};
+use grapevine_testkit::nodes::{addr, at, cluster};
+use grapevine_testkit::{Net, checked_sim, config, ms, secs, unchecked_sim, with};
 use log::Level;
 
 /// The warnings of a node in its first minute, with their times. Its seed never answers.
@@ -210,6 +210,37 @@ fn error_names_the_address_that_a_seed_advertises() {
     let advice = format!("{} has answered, but advertises {} (if", addr(0), addr(77));
     assert!(error.to_string().contains(&advice), "{error}");
     assert!(!sim.engine().recorded().contains("no seed has answered"));
+}
+
+/// An address that passes each datagram on to the next of these members, like NAT or a load
+/// balancer.
+struct Forwarder(Vec<SocketAddr>);
+
+impl Intruder for Forwarder {
+    fn receive(&mut self, _: Instant, from: SocketAddr, datagram: &[u8], outbox: &mut Outbox) {
+        self.0.rotate_left(1);
+        outbox.send_as(from, self.0[0], datagram.to_vec());
+    }
+
+    fn act(&mut self, _: Instant, _: &mut Outbox) {}
+
+    fn next(&self) -> Instant {
+        Instant::MAX
+    }
+}
+
+#[test]
+fn join_completes_through_an_address_that_no_member_advertises() {
+    for targets in [1, 5] {
+        let sim = checked_sim(1);
+        let mut nodes = cluster(&sim, 20);
+        sim.engine().intrude(addr(200), Forwarder((0..targets).map(addr).collect()));
+        for number in 50..55 {
+            let node = sim.start(at(number)).unwrap();
+            node.join([addr(200)], secs(1)).unwrap();
+            nodes.push(node);
+        }
+    }
 }
 
 #[test]
