@@ -46,9 +46,10 @@ pub fn act(args: &ActArgs) -> Result<(), Failure> {
 pub fn act_all(args: &CallArgs) -> Result<(), Failure> {
     let reply = call("act_all", args, &[])?;
     let answers = reply.get("answers").and_then(Value::as_array).cloned().unwrap_or_default();
-    print(&args.client, reply, failure, |_| aligned(&Vec::from_iter(answers.iter().map(answer))))?;
+    let rows = Vec::from_iter(answers.iter().map(answer));
+    let printed = print(&args.client, reply, failure, |_| aligned(&rows));
     match answers.iter().filter(|answer| answer.get("error").is_some()).count() {
-        0 => Ok(()),
+        0 => printed,
         failed => Err(Failure::Failed(format!("{failed} of {} handlers failed", answers.len()))),
     }
 }

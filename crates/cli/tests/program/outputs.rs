@@ -181,6 +181,19 @@ fn closed_output_is_not_a_failure() {
     assert_eq!(process.end().status, Some(1));
 }
 
+#[test]
+fn closed_output_does_not_hide_a_failed_handler() {
+    let agent = Agent::start(&["--serve", "a:1=exit 3"]);
+    for name in ["act", "act-all"] {
+        let (reader, writer) = pipe().unwrap();
+        drop(reader);
+        let mut command = program(&[name, "a:1", "--control", agent.control.to_str().unwrap()]);
+        let process = Process::start(command.stdout(writer));
+        drop(command);
+        assert_eq!(process.end().status, Some(1), "{name}");
+    }
+}
+
 /// Otherwise `grapevine watch | head -1` would go on until the next event.
 #[test]
 fn watch_ends_with_its_reader() {
