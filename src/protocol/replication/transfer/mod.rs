@@ -42,8 +42,10 @@ use running::{Share, Step, Target, Transfer};
 pub(crate) use value::ValueKey;
 use value::ValueTransfer;
 
-/// The maximum number of concurrent transfers of each kind.
-const MAX_TRANSFERS: usize = 64;
+/// The maximum number of concurrent transfers of entries.
+const MAX_ENTRY_TRANSFERS: usize = 64;
+/// The same for values. An owner leaves as many of these slots free as it takes.
+const MAX_VALUE_TRANSFERS: usize = 128;
 /// The transfer of a value begins once this many more datagrams may be in flight.
 const ROOM_TO_BEGIN: usize = 2;
 /// A node counts as behind while the data it receives has been missing for longer than this, plus
@@ -541,7 +543,8 @@ impl Transfers {
         let is_value = share == Share::Values;
         let same_kind = self.running.iter().filter(|transfer| transfer.is_value() == is_value);
         let needed = if is_value { ROOM_TO_BEGIN } else { 1 };
-        same_kind.count() < MAX_TRANSFERS && self.free(limits, share) >= needed
+        let slots = if is_value { MAX_VALUE_TRANSFERS } else { MAX_ENTRY_TRANSFERS };
+        same_kind.count() < slots && self.free(limits, share) >= needed
     }
 
     /// Begins a transfer of data that `source` has announced.
@@ -613,8 +616,11 @@ impl Transfers {
         };
         let Some(missing) = self.values.get_mut(&owner) else { return };
         let running = self.running.iter().filter(|it| it.is_value() && it.owner() == Some(owner));
-        // The owner gets its next turn when one of these ends. It may not fill all the slots.
-        let is_full = in_flight(running.clone()) >= cx.config.limits.transfer_datagrams / 2;
+        let taken = self.running.iter().filter(|it| it.is_value()).count();
+        // The owner gets its next turn when one of these ends. It may not fill all the slots, even
+        // with promises, which have next to nothing in flight.
+        let is_full = in_flight(running.clone()) >= cx.config.limits.transfer_datagrams / 2
+            || running.clone().count() >= MAX_VALUE_TRANSFERS.saturating_sub(taken);
         let waiting = running.clone().filter(|it| is_full || !it.requests.is_pending());
         let mut waiting: Vec<ValueKind> = waiting.filter_map(Transfer::kind).collect();
         if is_full {
@@ -628,7 +634,7 @@ impl Transfers {
         // The server's copy of a transient value expires a little earlier than this node's, and the
         // values that are under way share the path.
         let margin = path_state.timeout(Duration::ZERO, 0) * 4;
-        let sharing = self.running.iter().filter(|it| it.is_value()).count() + 1;
+        let sharing = taken + 1;
         let arrival = |awaited: &Awaited| {
             cx.now + margin + path_state.time_for(awaited.entry.value_id().size * sharing)
         };

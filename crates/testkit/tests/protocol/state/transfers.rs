@@ -437,3 +437,20 @@ fn newcomers_receive_maps_at_once() {
         assert!(took.is_some_and(|took| took < ms(20)), "restarted, of {}: {took:?}", nodes.len());
     }
 }
+
+#[test]
+fn values_of_a_crashed_member_do_not_hold_up_other_values() {
+    let (mut net, nodes) = Net::settled(1, 10);
+    *net.faults() = Faults::NONE.with_delay(ms(1)..ms(2));
+    for n in 0..200 {
+        net.set(nodes[9], &format!("key{n}"), &"x".repeat(1_500));
+    }
+    net.run_for(ms(9));
+    net.crash(nodes[9]);
+    net.run_for(ms(500));
+    net.set(nodes[1], "large", &"x".repeat(5_000));
+    let has_spread =
+        |net: &Net| nodes[..9].iter().all(|at| net.get(*at, nodes[1], "large").is_some());
+    let took = net.run_until(secs(30), has_spread);
+    assert!(took.is_some_and(|took| took < ms(100)), "{took:?}");
+}
