@@ -163,7 +163,11 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         print_events(&agent, events, args.json)
     };
     output.map_err(thread_failed)?;
-    system::notify(system::READY);
+    // A child agent inherits its application's `NOTIFY_SOCKET`, but must not speak for it.
+    let is_service = !args.stdio;
+    if is_service {
+        system::notify(system::READY);
+    }
     let restore_timer = agent.restore_timer();
     // This loop does not depend on the threads that write events, because a reader may block them.
     let end = loop {
@@ -174,7 +178,9 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
             recv(restore_timer) -> _ => agent.own_keys.lock().stop_waiting(),
         }
     };
-    system::notify(system::STOPPING);
+    if is_service {
+        system::notify(system::STOPPING);
+    }
     let ended = leave(&agent, &end, control);
     agent.close();
     if let Some(running) = running {

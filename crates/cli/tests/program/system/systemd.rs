@@ -47,6 +47,19 @@ fn systemd_is_notified_at_an_abstract_address() {
 }
 
 #[test]
+fn child_agent_does_not_notify_for_its_application() {
+    let folder = TempDir::new().unwrap();
+    let path = folder.path().join("notify");
+    let system = UnixDatagram::bind(&path).unwrap();
+    let agent = Agent::start_after(&["--stdio"], |command| {
+        command.env("NOTIFY_SOCKET", &path);
+    });
+    assert_eq!(agent.terminate().status, Some(0));
+    system.set_nonblocking(true).unwrap();
+    assert!(system.recv(&mut [0; 100]).is_err());
+}
+
+#[test]
 fn agent_starts_without_its_service_manager() {
     let folder = TempDir::new().unwrap();
     let agent = notifying(folder.path().join("nobody").to_str().unwrap());
