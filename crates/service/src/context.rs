@@ -201,9 +201,14 @@ impl Context {
 
     /// Waits for the result of a call that the handler made.
     pub(super) fn wait<R>(&self, wait: impl FnOnce() -> R) -> R {
-        self.inner.waits.fetch_add(1, Ordering::SeqCst);
-        let result = self.inner.pool.wait(wait);
-        self.inner.waits.fetch_sub(1, Ordering::SeqCst);
+        // A handler has only one place to give up, however many calls it makes at once.
+        if self.inner.waits.fetch_add(1, Ordering::SeqCst) == 0 {
+            self.inner.pool.begin_wait();
+        }
+        let result = wait();
+        if self.inner.waits.fetch_sub(1, Ordering::SeqCst) == 1 {
+            self.inner.pool.end_wait();
+        }
         result
     }
 

@@ -196,7 +196,8 @@ impl Service {
             pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
         let runtime = self.runtime();
         let action = Action::with_handler(handler, &runtime.pools, &runtime.config);
-        self.add_action(pattern, action, runtime.publishing.lock())
+        let publishing = detach_inboxes(runtime, &pattern);
+        self.add_action(pattern, action, publishing)
     }
 
     pub(super) fn runtime(&self) -> &Arc<Runtime> {
@@ -243,7 +244,8 @@ impl Service {
     pub fn remove(&self, pattern: impl IntoPattern) -> Result<bool, Error> {
         let pattern =
             pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
-        remove_action(&self.inner.runtime, &pattern)
+        let publishing = detach_inboxes(self.runtime(), &pattern);
+        remove_action(self.runtime(), &pattern, publishing)
     }
 
     /// Calls the action that matches a message, and waits for the result.
@@ -588,8 +590,21 @@ impl Inner {
     }
 }
 
-pub(super) fn remove_action(runtime: &Runtime, pattern: &Pattern) -> Result<bool, Error> {
-    let publishing = runtime.publishing.lock();
+/// Forgets the inboxes of an action that is about to be replaced or removed, so that they can't
+/// affect its successor. Returns the `publishing` lock, under which to make that change.
+fn detach_inboxes<'r>(runtime: &'r Runtime, pattern: &Pattern) -> MutexGuard<'r, ()> {
+    let mut groups = runtime.groups.lock();
+    if let Some(group) = groups.remove(pattern) {
+        group.stop_lingering();
+    }
+    runtime.publishing.lock()
+}
+
+pub(super) fn remove_action(
+    runtime: &Runtime,
+    pattern: &Pattern,
+    publishing: MutexGuard<'_, ()>,
+) -> Result<bool, Error> {
     if runtime.is_closed() {
         return Err(Error::Stopped);
     }

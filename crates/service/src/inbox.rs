@@ -293,7 +293,7 @@ fn remove_if_unused(runtime: &Runtime, pattern: &Pattern) {
     if group.is_unused() {
         groups.remove(pattern);
         // A closed service offers nothing anyway.
-        let _ = remove_action(runtime, pattern);
+        let _ = remove_action(runtime, pattern, runtime.publishing.lock());
     } else if !group.is_offered_to(None) {
         // Only draining inboxes are left, which other nodes can't call.
         cluster::publish_again(runtime);

@@ -175,12 +175,20 @@ impl Pool {
     /// Waits for a nested call's result, and lets another handler run in the meantime. Otherwise,
     /// two services whose handlers call each other could deadlock.
     pub(crate) fn wait<R>(self: &Arc<Self>, wait: impl FnOnce() -> R) -> R {
+        self.begin_wait();
+        let result = wait();
+        self.end_wait();
+        result
+    }
+
+    pub(crate) fn begin_wait(self: &Arc<Self>) {
         let mut state = self.state.lock();
         state.blocked += 1;
         self.wake_thread(state);
-        let result = wait();
+    }
+
+    pub(crate) fn end_wait(&self) {
         self.state.lock().blocked -= 1;
-        result
     }
 
     /// Wakes or starts another thread, if there is work for one and none is coming.

@@ -106,7 +106,7 @@ struct Calls {
     /// Whether all patterns have been withdrawn. Calls that were already on their way are then
     /// refused, unless they come from the inbox's own worker.
     is_withdrawn: bool,
-    /// When the application last read or answered a call.
+    /// When the application last read or answered a call, or last had none to read.
     last_used: Option<Instant>,
 }
 
@@ -228,6 +228,9 @@ impl Queue {
         let context = delivery.context;
         let message = RawValue::from_string(delivery.message.to_owned())?;
         let mut calls = self.wait_for_room(delivery, if_full)?;
+        if calls.waiting.is_empty() {
+            calls.last_used = Some(sync::now());
+        }
         calls.unread.push_back(IncomingCall { message, context: context.clone() });
         let waiting = Waiting { context: context.clone(), answer, is_recalled: false };
         calls.waiting.insert(context.id(), waiting);

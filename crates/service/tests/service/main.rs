@@ -22,6 +22,7 @@ mod ending;
 #[cfg(target_os = "linux")]
 mod event_loops;
 mod handlers;
+mod inboxes;
 mod joining;
 mod key_changes;
 mod keyed;
