@@ -67,7 +67,8 @@ pub(crate) fn glob_matches(glob: &str, text: &str) -> bool {
     if glob == "*" {
         return true;
     }
-    text.len() <= MAX_GLOBBED_BYTES && accepts(tokens(glob), text.encode_utf16().map(Token::Unit))
+    let is_short_text = text.len() <= MAX_GLOBBED_BYTES && text != STRUCTURE;
+    is_short_text && accepts(tokens(glob), text.encode_utf16().map(Token::Unit))
 }
 
 /// Returns whether every text that matches `inner` also matches `outer`. `true` is always correct.

@@ -79,7 +79,7 @@ impl<T> Matcher<T> {
         node.entry.as_mut().map(|(_, item)| item)
     }
 
-    /// Finds the pattern for a message, skipping the patterns in `passed`.
+    /// Finds the pattern for a message, as if the patterns in `passed` had been removed.
     ///
     /// The message's data takes no part in the search, except to select a more specific version of
     /// the action that the caller's pattern names.
@@ -182,6 +182,9 @@ impl<M: Compared> Search<'_, M> {
             }
             let Some(text) = self.message.compared(&choice.key) else { continue };
             for next in choice.branches(text) {
+                if !self.passed.is_empty() && next.leads_only_to(self.passed) {
+                    continue;
+                }
                 if let Some(further) = self.from(next, found) {
                     return Some(further);
                 }
@@ -231,6 +234,15 @@ impl<T> Node<T> {
             self.choices.remove(place);
         }
         Some(removed)
+    }
+
+    /// Returns whether removing `patterns` would remove this node.
+    fn leads_only_to(&self, patterns: &[Pattern]) -> bool {
+        self.entry.as_ref().is_none_or(|(pattern, _)| patterns.contains(pattern))
+            && self.choices.iter().all(|choice| {
+                let globs = choice.globs.iter().map(|(_, next)| next);
+                choice.exact.values().chain(globs).all(|next| next.leads_only_to(patterns))
+            })
     }
 
     fn is_empty(&self) -> bool {

@@ -107,7 +107,8 @@ fn differs_from_patrun_as_documented() {
     assert_eq!(found(&matcher(&["x:1,y:1", "x:*,y:2"]), "x:1,y:2"), Some("x:*,y:2"));
     assert_eq!(found(&matcher(&["x:a*,y:1", "x:*,y:2"]), "x:abc,y:2"), Some("x:*,y:2"));
     for value in ["[]", "[1]", "{}", "{ab:1}"] {
-        assert_eq!(found(&matcher(&["x:ab*"]), &format!("x:{value}")), None, "{value}");
+        let globs = matcher(&["x:ab*", "x:*e*", "x:?*"]);
+        assert_eq!(found(&globs, &format!("x:{value}")), None, "{value}");
         assert_eq!(found(&matcher(&["x:*"]), &format!("x:{value}")), Some("x:*"), "{value}");
     }
     assert_eq!(found(&matcher(&["x:'null'"]), "x:null"), None);
@@ -135,6 +136,20 @@ fn removed_patterns_leave_no_branches() {
         assert_eq!(matcher.remove(&pattern(text)).as_deref(), Some(text));
     }
     assert!(matcher.iter().count() == 0 && matcher.root.is_empty(), "nothing is left");
+}
+
+#[test]
+fn a_passed_pattern_does_not_hide_the_next_best() {
+    for ranked in [["a:1,b:2", "a:1,c:3", "a:1"], ["a:1,b:2", "a:1,b:*", "a:1"], ["a:1", "b:2", ""]]
+    {
+        let matcher = matcher(&ranked);
+        let mut passed = Vec::new();
+        for expected in ranked {
+            let (pattern, item) = matcher.find(&message("a:1,b:2,c:3"), &passed).unwrap();
+            assert_eq!(item, expected);
+            passed.push(pattern.clone());
+        }
+    }
 }
 
 #[test]
