@@ -215,7 +215,7 @@ impl<'a> Iterator for Tokens<'a> {
 }
 
 /// Returns the length of the string at the start of `json`, including its quotes.
-fn string_len(json: &[u8]) -> Option<usize> {
+pub(crate) fn string_len(json: &[u8]) -> Option<usize> {
     let mut at = 1;
     loop {
         at += memchr::memchr2(b'"', b'\\', json.get(at..)?)?;

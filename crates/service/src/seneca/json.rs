@@ -13,7 +13,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::json::{problem, utf16_unit};
+use crate::json::{problem, string_len, utf16_unit};
 use crate::message::outline;
 use crate::pattern::compare::{Compared, STRUCTURE, as_text};
 
@@ -73,13 +73,19 @@ pub(crate) fn parsed_bytes<T: DeserializeOwned>(text: &str) -> usize {
     if type_name::<T>() == type_name::<Box<RawValue>>() {
         return 0;
     }
-    let bytes_of = |byte| match byte {
-        b',' => ELEMENT,
-        b'{' => OBJECT,
-        b'[' => LIST,
-        _ => 1,
-    };
-    text.bytes().map(bytes_of).sum()
+    let mut bytes = 0;
+    let mut rest = text.as_bytes();
+    while let Some(&first) = rest.first() {
+        let len = if first == b'"' { string_len(rest).unwrap_or(rest.len()) } else { 1 };
+        bytes += match first {
+            b',' => ELEMENT,
+            b'{' => OBJECT,
+            b'[' => LIST,
+            _ => len,
+        };
+        rest = &rest[len..];
+    }
+    bytes
 }
 
 /// A JSON object whose values are still text.
@@ -265,6 +271,7 @@ mod tests {
             "[0],",
             r#"{"a":0,"b":1,"c":[{}]},"#,
             r#""a long text of some length","#,
+            r#""1,2,3,\"4,5\",6,7,8,9,{[{[\\","#,
         ] {
             let text = format!("[{}0]", part.repeat(10_000));
             let info =
