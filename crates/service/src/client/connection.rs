@@ -3,8 +3,10 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+
+use grapevine::PeerAddr;
 
 use crate::client::clock::ProviderClock;
 use crate::config::ServiceConfig;
@@ -129,6 +131,25 @@ pub(crate) struct Common {
     pub(crate) counters: Arc<Counters>,
     /// Set when the service closes. This shuts down all connections, even to retired providers.
     pub(crate) closed: AtomicBool,
+    /// Every connection to a member. Providers only keep the ones that take new calls.
+    pub(crate) to_members: Mutex<Vec<(PeerAddr, Weak<Connection>)>>,
+}
+
+impl Common {
+    pub(crate) fn track(&self, peer: PeerAddr, connection: &Arc<Connection>) {
+        let mut to_members = self.to_members.lock();
+        to_members.retain(|(_, connection)| connection.strong_count() > 0);
+        to_members.push((peer, Arc::downgrade(connection)));
+    }
+
+    /// Retires the connections to a failed member, including those that were already draining.
+    pub(crate) fn retire_failed(&self, peer: PeerAddr) {
+        for (_, connection) in self.to_members.lock().iter().filter(|(to, _)| *to == peer) {
+            if let Some(connection) = connection.upgrade() {
+                connection.retire(Retired::Gone);
+            }
+        }
+    }
 }
 
 impl Connection {

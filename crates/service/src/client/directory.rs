@@ -246,6 +246,7 @@ impl Directory {
             keys,
             counters: counters.clone(),
             closed: AtomicBool::new(false),
+            to_members: Mutex::default(),
         };
         let state = State {
             closed: false,
@@ -318,8 +319,12 @@ impl Directory {
         let mut state = self.state.lock();
         // Read the map under the lock, so that a concurrent call cannot store older actions after
         // this.
-        let live = node
-            .member(peer)
+        let member = node.member(peer);
+        // The last answers of a member that has left may still be on their way.
+        if member.as_ref().is_some_and(|info| info.state == MemberState::Failed) {
+            self.common.retire_failed(peer);
+        }
+        let live = member
             .filter(|info| info.state == MemberState::Alive && !info.duplicate && !info.is_self)
             .map(|info| (info.generation, is_in_own_zone(node, &info), info.zone));
         // Version 0 marks a value from before a restart. It does not describe the current process.

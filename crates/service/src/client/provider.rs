@@ -352,6 +352,9 @@ impl Provider {
         let version_before = self.common.keys.version();
         let begun = sync::now();
         let opened = self.connect();
+        if let (Some(peer), Ok(connection)) = (self.peer, &opened) {
+            self.common.track(peer, connection);
+        }
         if let Err(error) = &opened {
             self.log_connect_error(error, begun);
         }

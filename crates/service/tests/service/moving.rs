@@ -306,6 +306,24 @@ fn when_a_node_fails_its_calls_move() {
     until("it is gone", || caller.stats().providers.len() == 1);
 }
 
+#[test]
+fn idempotent_calls_move_when_a_node_fails_after_withdrawing() {
+    let _others = with_others();
+    let caller = Service::builder().gossip(alert()).start().unwrap();
+    let failing = server().gossip(alert().seed(caller.node().addr())).start().unwrap();
+    let gate = Gate::new(&failing, "a:1");
+    finds_offers(&caller, "a:1", 1);
+    thread::scope(|scope| {
+        let call = scope.spawn(|| caller.call("a:1").idempotent().send::<Value>());
+        gate.begun();
+        echo(&caller, "a:1", "caller");
+        failing.remove("a:1").unwrap();
+        until("it has withdrawn", || caller.stats().providers.is_empty());
+        failing.node().stop();
+        assert_eq!(by(&call.join().unwrap().unwrap()), "caller");
+    });
+}
+
 /// Providers are replaced during a stream of idempotent calls, and none of the calls fails.
 #[test]
 fn a_stream_of_calls_survives_restarts() {
