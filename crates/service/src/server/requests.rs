@@ -295,6 +295,7 @@ impl<'a> Requests<'a> {
         };
         let message = fields.without_directives();
         let Some(reservation) = Reservation::take(budget, message.len()) else {
+            reclaim_memory(runtime);
             runtime.counters.refuse(code::OVERLOADED, Some(caller.addr), &NO_MEMORY);
             return Err(runtime.overloaded());
         };
@@ -350,6 +351,7 @@ impl<'a> Requests<'a> {
     fn refuse_beginning(&self, line: &[u8], why: LineRefused) {
         let envelope = Envelope::of_beginning(line);
         if why == LineRefused::NoMemory {
+            reclaim_memory(self.runtime);
             self.refuse(&envelope, code::OVERLOADED, NO_MEMORY);
             return;
         }
@@ -367,6 +369,14 @@ pub(crate) fn please_reconnect(runtime: &Runtime, problem: &str) -> Vec<u8> {
     let now = runtime.milliseconds(sync::now());
     let head = Envelope::default().head(&runtime.instance, now);
     seneca::refusal(&head, now, code::RECONNECT, problem)
+}
+
+/// Drops the calls that have expired behind hung handlers. A pool only does so when it gets another
+/// call, and without memory, no call gets that far.
+fn reclaim_memory(runtime: &Runtime) {
+    for pool in runtime.pools.all() {
+        pool.remove_expired();
+    }
 }
 
 /// A queued request, with its message still unparsed.
@@ -479,6 +489,7 @@ impl Job {
         if admission == Admission::Granted {
             let bytes = self.message.len() + (self.action.parsed_bytes)(&self.message);
             if !self.reservation.resize(bytes, BUDGET_TIMEOUT) {
+                reclaim_memory(runtime);
                 runtime.counters.refuse(code::OVERLOADED, None, &NO_MEMORY);
                 return Err(runtime.overloaded());
             }

@@ -414,3 +414,20 @@ fn parsed_messages_count_with_their_size_in_memory() {
     assert_eq!(client.line().unwrap()["id"], "x/1");
     assert_eq!(client.act("x/3", &large)["id"], "x/3");
 }
+
+#[test]
+fn expired_calls_behind_hung_handlers_give_back_their_memory() {
+    let _others = with_others();
+    let settings = server().workers(1).message_bytes(16_000).buffered_bytes(64_000);
+    let (caller, provider) = caller_and_provider(settings);
+    let gates = Vec::from_iter((0..5).map(|n| Gate::new(&provider, &format!("a:{n}"))));
+    echo(&provider, "a:5", "healthy");
+    finds(&caller, "a:5");
+    let call = |n| caller.call(json!({"a": n, "data": "x".repeat(12_000)}));
+    for (n, gate) in gates.iter().enumerate() {
+        caller.call(json!({"a": n})).tell().unwrap();
+        gate.begun();
+        call(n).timeout(ms(100)).send::<Value>().unwrap_err();
+    }
+    until("the healthy action answers", || call(5).send::<Value>().is_ok());
+}
