@@ -324,7 +324,10 @@ gv_entry **gv_find(gv_node *node, const char *prefix);
 /* Like gv_find, but for exactly this key, so it lists at most one entry per member. */
 gv_entry **gv_find_key(gv_node *node, const char *key);
 
-/* Lists the members that `filter` selects, this node first. */
+/*
+ * Lists the members that `filter` selects, this node first. This waits for the join only if the
+ * filter names a zone or keys.
+ */
 gv_member **gv_members(gv_node *node, const gv_filter *filter);
 
 /*

@@ -142,8 +142,8 @@ pub(crate) fn keep(problem: Problem) {
 /// Runs `step` with short timeouts until it produces a result. If `timeout` expires first, records
 /// that no `what` arrived and returns `late`.
 ///
-/// The thread may be canceled between steps, so every value here is `Copy`. The same must hold in
-/// the caller, which is `extern "C-unwind"`.
+/// The thread may be canceled before each step, so every value here is `Copy`. The same must hold
+/// in the caller, which is `extern "C-unwind"`.
 pub(crate) fn wait<R: Returned>(
     timeout: c_int,
     (what, late): (&str, R),
@@ -151,6 +151,8 @@ pub(crate) fn wait<R: Returned>(
 ) -> R {
     let (begun, mut left) = (Instant::now(), duration(timeout));
     loop {
+        // This comes first, because a thread may loop over waits that all end in their first step.
+        cancellation_point();
         let mut goes_on = false;
         let result = run(|| {
             let result = step(left.min(STEP))?;
@@ -164,7 +166,6 @@ pub(crate) fn wait<R: Returned>(
         if !goes_on {
             return result;
         }
-        cancellation_point();
     }
 }
 

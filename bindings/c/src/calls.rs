@@ -111,9 +111,18 @@ pub unsafe extern "C" fn gv_act_soon(
 ) -> *mut gv_pending {
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
-        let mut call = unsafe { check(node, [pattern, data, options], timeout) }?;
-        call.node.service.admit(&mut call.options, None);
-        let task = Task::start(move || call.send())?;
+        let checked = unsafe { check(node, [pattern, data, options], timeout) }?;
+        let Checked { node, message, mut options } = checked;
+        // Look it up now, because the handler may answer before the thread has started.
+        let context = options.for_call.and_then(|id| node.service.context(id));
+        node.service.admit(&mut options, context.as_ref());
+        let task = Task::start(move || {
+            let mut call = node.service.call(message).options(options);
+            if let Some(context) = &context {
+                call = call.context(context);
+            }
+            call.send()
+        })?;
         Ok(give(Pending { task, descriptor: OnceLock::new() }))
     })
 }

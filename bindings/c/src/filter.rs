@@ -72,6 +72,10 @@ unsafe fn pairs(name: &str, list: *const *const c_char) -> Result<Vec<(String, S
                 format!("the key {key:?} in `{name}` has no value"),
             ));
         };
+        if pairs.iter().any(|(earlier, _)| *earlier == key) {
+            let text = format!("the key {key:?} is in `{name}` twice; give each key one value");
+            return Err(Problem::new("config", text));
+        }
         pairs.push((key, value));
     }
     Ok(pairs)

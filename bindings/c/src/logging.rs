@@ -39,6 +39,8 @@ pub struct gv_line {
 
 /// The value of [`guest::forks`] in the process whose log has a reader.
 static HAS_READER: AtomicUsize = AtomicUsize::new(usize::MAX);
+/// The handle that has replaced all earlier ones.
+static LATEST: AtomicUsize = AtomicUsize::new(0);
 
 /// Prepares the process for the library's threads.
 fn prepare() -> Result<(), Problem> {
@@ -76,7 +78,9 @@ pub extern "C" fn gv_take_log(level: c_int) -> *mut gv_log {
         let level = level.ok_or_else(|| Problem::new("config", "`level` is not a gv_level"))?;
         prepare()?;
         HAS_READER.store(guest::forks(), Ordering::SeqCst);
-        Ok(give(host::take_log(level).pollable()?))
+        let log = give(host::take_log(level).pollable()?);
+        LATEST.store(log.addr(), Ordering::SeqCst);
+        Ok(log)
     })
 }
 
@@ -105,7 +109,9 @@ pub extern "C-unwind" fn gv_next_line(log: *mut gv_log, timeout: c_int) -> *mut 
 #[unsafe(no_mangle)]
 pub extern "C" fn gv_end_log(log: *mut gv_log) {
     free(log, |_| {
-        HAS_READER.store(usize::MAX, Ordering::SeqCst);
-        let _ = prepare_with_log();
+        if LATEST.load(Ordering::SeqCst) == log.addr() {
+            HAS_READER.store(usize::MAX, Ordering::SeqCst);
+            let _ = prepare_with_log();
+        }
     });
 }

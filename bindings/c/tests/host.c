@@ -117,6 +117,22 @@ static void waiting_threads_are_cancelled(void) {
     CHECK(gv_set(node, "a", "b", 0) == 0 && gv_leave(node, LONG) == 0);
 }
 
+static void *waits_briefly(void *unused) {
+    for (int n = 0; n < 1000; n++)
+        gv_free(gv_next_event(events, 10));
+    return unused;
+}
+
+static void loop_of_short_waits_is_canceled(void) {
+    node = START(LISTEN);
+    events = quiet_events();
+    CHECK(!gv_next_event(events, 0));
+    pthread_t thread;
+    void *result;
+    CHECK(pthread_create(&thread, NULL, waits_briefly, NULL) == 0 && pthread_cancel(thread) == 0);
+    CHECK(pthread_join(thread, &result) == 0 && result == PTHREAD_CANCELED);
+}
+
 static void ignore(int number) { (void)number; }
 
 static void handled_signals_end_waits(void) {
@@ -407,6 +423,7 @@ int main(int argc, char **argv) {
     in_child(child_keeps_no_ports_or_connections);
     in_child(child_starts_a_node_after_the_parent_has_closed_its_own);
     in_child(waiting_threads_are_cancelled);
+    in_child(loop_of_short_waits_is_canceled);
     in_child(handled_signals_end_waits);
     in_child(closing_leaves_the_cluster);
     in_child(handles_are_freed_while_others_use_them);

@@ -515,6 +515,41 @@ static void calls_are_made_without_waiting(gv_node *first, gv_node *second) {
     gv_withdraw(inner);
 }
 
+static void nested_call_keeps_the_context_of_an_answered_call(gv_node *node) {
+    gv_calls *calls = gv_offer(node, "cmd:audit");
+    gv_abandon(gv_act_soon(node, "cmd:audit", NULL, "{\"custom\": {\"user\": 7}}", LONG));
+    for (int left = 8; left >= 0; left--) {
+        gv_call *call = gv_next_call(calls, LONG);
+        CHECK(call && strcmp(call->custom, "{\"user\":7}") == 0);
+        char options[100];
+        snprintf(options, sizeof options, "{\"for_call\": %llu, \"detached\": true}",
+                 (unsigned long long)call->id);
+        if (left > 0)
+            gv_abandon(gv_act_soon(node, "cmd:audit", NULL, options, LONG));
+        CHECK(gv_reply(calls, call->id, "{}") == 0);
+        gv_free(call);
+    }
+    gv_withdraw(calls);
+}
+
+static void freeing_a_replaced_log_leaves_the_new_one_open(void) {
+    gv_log *replaced = gv_take_log(GV_LOG_INFO);
+    gv_log *log = gv_take_log(GV_LOG_OFF);
+    gv_end_log(replaced);
+    for (gv_line *line; (line = gv_next_line(log, 0));)
+        gv_free(line);
+    CHECK(fails_with("timed_out"));
+    gv_end_log(log);
+}
+
+static void filter_with_a_repeated_key_is_refused(gv_node *node) {
+    const char *roles[] = {"role", "web", "role", "db", NULL};
+    gv_filter filter;
+    memset(&filter, 0, sizeof filter);
+    filter.with_text = roles;
+    CHECK(!gv_members(node, &filter) && fails_with("config"));
+}
+
 static void a_node_reports_on_itself(gv_node *node) {
     char *health = gv_health(node), *stats = gv_stats(node), *metrics = gv_metrics(node);
     CHECK(strcmp(health, "joined") == 0 && gv_is_ready(node) == 1);
@@ -679,6 +714,9 @@ int main(int argc, char **argv) {
     only_unread_calls_move_after_a_withdrawal(first, second);
     calls_are_made_without_waiting(first, second);
     pending_calls_use_no_descriptors(first);
+    nested_call_keeps_the_context_of_an_answered_call(first);
+    freeing_a_replaced_log_leaves_the_new_one_open();
+    filter_with_a_repeated_key_is_refused(first);
     a_node_reports_on_itself(second);
     a_closed_node_has_no_next_call(second);
     gv_events *events = gv_subscribe(second, "");
