@@ -82,6 +82,9 @@ impl Engine {
             }
             None => {
                 self.hosts.insert(peer, Host::new(number, addr, config, wall_ms));
+                for isolated in self.network.isolated.clone() {
+                    self.cut(&[isolated], &[peer]);
+                }
             }
         }
         self.boot(peer)?;
@@ -286,17 +289,19 @@ impl Engine {
         }
     }
 
-    /// Cuts a node off from every other node.
+    /// Cuts a node off from every other node, including those that start later.
     pub fn isolate(&mut self, peer: PeerAddr) {
         let others: Vec<PeerAddr> =
             self.hosts.keys().copied().filter(|other| *other != peer).collect();
         self.cut(&[peer], &others);
+        self.network.isolated.insert(peer);
     }
 
     /// Restores every link that was cut.
     pub fn heal(&mut self) {
         self.trace.line(self.now, "network", "heal");
         self.network.cuts.clear();
+        self.network.isolated.clear();
     }
 
     /// Restores the links between two groups of nodes.

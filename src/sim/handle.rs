@@ -70,7 +70,8 @@ impl Sim {
     }
 
     /// Starts a node in the simulation. Unless you bind it to a specific port, it is assigned an
-    /// address like `10.0.0.1:9000`.
+    /// address like `10.0.0.1:9000`. With a specific port, it needs a specific IP address too, in
+    /// either `bind` or `advertise`.
     ///
     /// # Errors
     /// Returns the same errors as [`Builder::start`], or [`Error::Config`] if the builder has a
@@ -146,6 +147,8 @@ impl Sim {
     }
 
     /// Adds faults for the datagrams in `scope`, until you call [`Sim::heal`].
+    ///
+    /// Where faults overlap, the worst value of each field applies, rather than their sum.
     pub fn add_faults(&self, scope: Scope, faults: Faults) {
         let engine = &mut *self.engine();
         engine.steps += 1;
@@ -212,12 +215,15 @@ impl Sim {
         self.engine().cut_one_way(from, to);
     }
 
-    /// Cuts a node off from every other node.
+    /// Cuts a node off from every other node, including those that start later.
     pub fn isolate(&self, peer: PeerAddr) {
         self.engine().isolate(peer);
     }
 
     /// Freezes a node, as if its process were suspended, until you call [`Sim::resume`].
+    ///
+    /// This stops the node's timers and queues its incoming datagrams. It can't freeze your own
+    /// code, so if you write to the node meanwhile, the write may still reach its peers.
     pub fn pause(&self, peer: PeerAddr) {
         self.engine().pause(peer);
     }

@@ -28,7 +28,7 @@ use crate::instant::Instant;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Link {
-    /// The rate, or `None` for no limit.
+    /// The rate, or `None` for no limit. A rate of zero drops every datagram.
     pub bytes_per_second: Option<u64>,
     /// The length of the queue. A datagram that would wait for longer than this is dropped.
     /// Defaults to 1 second.
@@ -148,10 +148,10 @@ impl Queue {
     /// Returns how long the link's rate holds up `bytes`, or `None` if the queue is full.
     fn send(&mut self, now: Instant, link: &Link, bytes: usize) -> Option<Duration> {
         let Some(rate) = link.bytes_per_second else { return Some(Duration::ZERO) };
-        if self.empty_at - now > link.queue {
+        if rate == 0 || self.empty_at - now > link.queue {
             return None;
         }
-        let sending_time = Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
+        let sending_time = Duration::from_secs_f64(bytes as f64 / rate as f64);
         self.empty_at = self.empty_at.max(now) + sending_time;
         Some(if link.is_policed { Duration::ZERO } else { self.empty_at - now })
     }

@@ -228,6 +228,8 @@ pub(super) struct Network {
     pub(super) between_sites: BTreeMap<(usize, usize), Faults>,
     /// The `(sender, receiver)` pairs whose datagrams are dropped.
     pub(super) cuts: BTreeSet<(PeerAddr, PeerAddr)>,
+    /// The nodes that are cut off from each new host too.
+    pub(super) isolated: BTreeSet<PeerAddr>,
     /// The links of the hosts that have been given any.
     pub(super) uplinks: BTreeMap<PeerAddr, (Link, Queue)>,
     pub(super) downlinks: BTreeMap<PeerAddr, (Link, Queue)>,
@@ -250,6 +252,7 @@ impl Network {
             sites: BTreeMap::new(),
             between_sites: BTreeMap::new(),
             cuts: BTreeSet::new(),
+            isolated: BTreeSet::new(),
             uplinks: BTreeMap::new(),
             downlinks: BTreeMap::new(),
             gateways: BTreeMap::new(),

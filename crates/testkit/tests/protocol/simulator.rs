@@ -4,6 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
 
 use grapevine::internals::Cause;
+use grapevine::sim::Link;
 use grapevine::{EventFilter, Node, Value, Watch};
 use grapevine_testkit::{Net, checked_sim, secs};
 
@@ -26,6 +27,28 @@ fn cut_link_causes_no_false_failure() {
     sim.heal();
     sim.run_for(secs(10));
     assert_eq!(sim.statistics().cut, cut);
+}
+
+#[test]
+fn isolated_node_is_cut_off_from_later_nodes_until_healed() {
+    let sim = checked_sim(1);
+    let seed = sim.start(Node::builder()).unwrap();
+    let joins = || sim.start(Node::builder().seed(seed.addr())).unwrap().wait_joined(secs(10));
+    sim.isolate(seed.addr());
+    assert!(joins().is_err());
+    sim.heal();
+    joins().unwrap();
+}
+
+#[test]
+fn link_works_as_soon_as_its_rate_is_no_longer_zero() {
+    let sim = checked_sim(1);
+    let seed = sim.start(Node::builder()).unwrap();
+    let node = sim.start(Node::builder().seed(seed.addr())).unwrap();
+    for rate in [0, 125_000] {
+        sim.set_links(seed.addr(), Link::UNLIMITED, Link::UNLIMITED.with_bytes_per_second(rate));
+        assert_eq!(node.wait_joined(secs(10)).is_ok(), rate > 0);
+    }
 }
 
 #[test]
