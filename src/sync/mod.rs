@@ -72,7 +72,10 @@ mod system {
 
     /// Returns a random number, from the keys that the standard library draws for its hash maps.
     pub(crate) fn unpredictable() -> u64 {
-        RandomState::new().build_hasher().finish()
+        let mut hasher = RandomState::new().build_hasher();
+        // Forked processes inherit those keys.
+        hasher.write(&std::process::id().to_ne_bytes());
+        hasher.finish()
     }
 }
 
