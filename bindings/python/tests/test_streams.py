@@ -2,6 +2,7 @@
 
 import asyncio
 import resource
+import time
 
 import pytest
 from conftest import LONG, code_of, free_address
@@ -34,6 +35,21 @@ def test_initial_state_waits_for_the_join(agent, other, is_attached):
         del node["k/busy"]
         node.join([other.addr], LONG)
         assert [watch.initial(LONG)[0].value for watch in watches] == [1, 1]
+
+
+def test_slow_async_reader_lets_other_tasks_run(node):
+    node.update({f"k/{number}": number for number in range(3)})
+
+    async def read():
+        other_task = asyncio.create_task(asyncio.sleep(0))
+        seen = 0
+        async for _ in node.watch("k/"):
+            time.sleep(0.02)
+            seen += 1
+            if seen == 3:
+                return other_task.done()
+
+    assert asyncio.run(read())
 
 
 def test_unread_stream_is_bounded_in_bytes(agent):

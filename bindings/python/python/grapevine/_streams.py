@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import time
 import weakref
 from collections.abc import AsyncIterator, Generator, Iterator
 from typing import Any, Callable, Generic, TypeVar
@@ -13,6 +14,9 @@ from ._waiting import TIMEOUT, Steps, joined, run, run_async, suppress_end, take
 
 Item = TypeVar("Item")
 Self = TypeVar("Self", bound="Waitable")
+
+# For how many seconds a reader with a backlog may keep other tasks from running.
+TURN = 0.01
 
 
 class Waitable:
@@ -103,8 +107,15 @@ class Stream(Waitable, Generic[Item]):
             yield item
 
     async def __aiter__(self) -> AsyncIterator[Item]:
+        import asyncio
+
+        turn_ends = time.monotonic() + TURN
         with suppress_end():
             while True:
+                # Another thread refills the stream, so a slow reader might never have to wait.
+                if time.monotonic() >= turn_ends:
+                    await asyncio.sleep(0)
+                    turn_ends = time.monotonic() + TURN
                 yield self._convert(await take_async(self._source))
 
 
