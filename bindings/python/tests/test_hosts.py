@@ -130,6 +130,50 @@ def test_normal_exit_leaves(program, other, run):
     assert states(other)[peer] == "left"
 
 
+@pytest.mark.parametrize("chosen", ["inherited", "grapevine.attach(sys.argv[1])"])
+def test_exiting_worker_finishes_its_threads_and_calls(program, agent, other, chosen):
+    source = f"""
+    import grapevine, multiprocessing, sys, threading, time
+    inherited = grapevine.attach(sys.argv[1])
+    called = threading.Event()
+    def work():
+        node = {chosen}
+        def handle(call):
+            called.set()
+            while node.is_ready():
+                time.sleep(0.01)
+            return ["done"]
+        def serve():
+            threading.main_thread().join()
+            node.serve("cmd:last", handle)
+            called.wait({LONG})
+        node.serve("cmd:first", handle)
+        threading.Thread(target=serve).start()
+    multiprocessing.get_context("fork").Process(target=work).start()
+    """
+    program(source, agent.control)
+    assert other.wait_for("cmd:last", LONG)
+    assert other.act("cmd:last", timeout=LONG) == ["done"]
+
+
+def test_writing_to_a_dead_agent_raises_no_sigpipe(program, agent):
+    source = """
+    import grapevine, signal, socket, sys
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    node = grapevine.attach(sys.argv[1])
+    # As if the agent had died right before the write.
+    link = node._member._link()
+    format_request = grapevine._link.Request.format
+    def break_once(request):
+        grapevine._link.Request.format = format_request
+        link.connection.socket.shutdown(socket.SHUT_RDWR)
+        return format_request(request)
+    grapevine._link.Request.format = break_once
+    node.health()
+    """
+    assert program(source, agent.control).wait(LONG) == 0
+
+
 def test_forked_child_is_refused_and_leaves_its_parent_alone(program, other):
     source = """
 import socket

@@ -2,12 +2,13 @@
 
 import datetime
 import decimal
+import enum
 import http
 
 import pytest
-from conftest import LONG, until
+from conftest import LONG, code_of, until
 
-from grapevine import Node, attach
+from grapevine import Error, Node, attach
 
 VALUE = [b"\0\xff", {"b": b"", "a": None}, 2**64 - 1, 1.0, -0.0, True, {"$bytes": "?"}]
 
@@ -69,6 +70,22 @@ def test_calls_follow_json_where_that_loses_nothing(node):
     for lossy in {1}, {1: 1, "1": 2}, float("nan"), 2**64, "\ud83d", {"$bytes": "AP8="}:
         with pytest.raises((TypeError, ValueError)):
             node.act("cmd:echo", {"v": lossy})
+
+
+def test_string_enum_is_its_value_in_settings_codes_and_shards(other):
+    words = enum.Enum("Word", {letter.upper(): letter for letter in "abcdefgh"}, type=str)
+
+    def fail(_call):
+        raise Error(words.C, "no")
+
+    with Node(seed=other.addr, name=words.A, set={words.B: 1}) as node:
+        other.serve("cmd:who", lambda _: ["other"])
+        assert node.wait_for("cmd:who", LONG)
+        node.serve("cmd:who", lambda _: ["node"])
+        node.serve("cmd:fail", fail)
+        assert (node.name, node.get("b"), code_of(node.act, "cmd:fail")) == ("a", 1, "c")
+        for word in words:
+            assert node.act("cmd:who", shard=word) == node.act("cmd:who", shard=word.value)
 
 
 def test_encoder_converts_other_types(agent):

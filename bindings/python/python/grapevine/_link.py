@@ -35,6 +35,8 @@ MAX_REQUESTS = 8192
 MAX_PUBLISHING = 128
 # An agent that accepts the connection gets at least this long to reply, whatever the timeout is.
 MIN_PATIENCE = 1.0
+# An application that has restored SIGPIPE's default must not die with its agent.
+SEND_FLAGS = getattr(socket, "MSG_NOSIGNAL", 0)
 # The field that we add to each event, with the length of its line.
 LINE_BYTES = "line_bytes"
 # The start of a reply or a call, for lines that Python can't parse.
@@ -371,7 +373,7 @@ class Link:
         with contextlib.suppress(BlockingIOError, BrokenPipeError, ConnectionResetError):
             while True:
                 if connection.output:
-                    sent = connection.socket.send(connection.output)
+                    sent = connection.socket.send(connection.output, SEND_FLAGS)
                     connection.output = connection.output[sent:]
                 elif connection.notes:
                     connection.output = memoryview(f"{{{connection.notes.popleft()}}}\n".encode())
@@ -392,7 +394,7 @@ class Link:
         if request and not request.is_canceled and (text := request.format()):
             line = memoryview(f'{{"id":{number},{text}}}\n'.encode())
             request.sent_at = time.monotonic()
-            connection.output = line[connection.socket.send(line) :]
+            connection.output = line[connection.socket.send(line, SEND_FLAGS) :]
             request.is_sent = True
         elif request:
             self._give_up(number)

@@ -32,7 +32,7 @@ from ._sharing import SharedKeys, Topic
 from ._streams import Events, Pending, Waitable, Watch
 from ._types import Answer, Entry, Error, Member, Service
 from ._types import answer_of, member_of, milliseconds, service_of
-from ._values import Encoder, dumps_with
+from ._values import Encoder, dumps_with, text_of
 from ._waiting import ENDED, TIMEOUT, LastingReply, Result, Steps, joined, run, run_async
 from ._waiting import source_of, wait_steps, waker
 
@@ -83,6 +83,8 @@ class Node:
 
     def _keep(self, opened: Opened) -> Opened:
         self._opened.add(opened)
+        # A worker may have inherited this node.
+        _leave_at_exit_of_worker()
         return opened
 
     def _read(
@@ -407,7 +409,7 @@ class Node:
             raise TypeError(f"{kind}() has no option `{name}`; {advice}")
         chosen = {name: value for name, value in options.items() if value is not None}
         if "shard" in chosen:
-            chosen["shard"] = str(chosen["shard"])
+            chosen["shard"] = text_of(chosen["shard"])
         context = chosen.pop("context", None) or current_call.get()
         parent = None
         # Work that outlives its handler no longer inherits the context.
@@ -649,9 +651,9 @@ def _texts(settings: Mapping[str, Any], dumps: Callable[[Any], str]) -> Iterator
             if name == "set" and any("=" in key for key in value):
                 raise ValueError("a key in `set` can't contain `=`; set it after the node starts")
             if name == "set":
-                value = [f"{key}:={dumps(it)}" for key, it in value.items()]
+                value = [f"{text_of(key)}:={dumps(it)}" for key, it in value.items()]
             else:
-                value = [f"{key}={it}" for key, it in value.items()]
+                value = [f"{text_of(key)}={text_of(it)}" for key, it in value.items()]
         if name == "seed" and isinstance(value, (list, tuple)):
             # A list of unset variables is as blank as a list of empty ones.
             value = [it or "" for it in value]
@@ -659,7 +661,7 @@ def _texts(settings: Mapping[str, Any], dumps: Callable[[Any], str]) -> Iterator
             if isinstance(item, (int, float)) and form == "DURATION":
                 yield name, f"{milliseconds(item)}ms"
             elif item is not None:
-                yield name, str(item)
+                yield name, text_of(item)
 
 
 def _list(texts: Sequence[str]) -> list[str]:
@@ -702,7 +704,15 @@ def _leave_at_exit_of_worker() -> None:
         from multiprocessing.util import Finalize
 
         _worker = os.getpid()
-        Finalize(None, _leave_all, exitpriority=0)
+        Finalize(None, _leave_after_threads, exitpriority=-1)
+
+
+def _leave_after_threads() -> None:
+    """Unlike `atexit` handlers, a worker's finalizers run before it has waited for its threads."""
+    # `multiprocessing` makes this call next. Merely joining would hang on an idle thread pool.
+    if wait_for_threads := getattr(threading, "_shutdown", None):
+        wait_for_threads()
+    _leave_all()
 
 
 def _in_child() -> None:

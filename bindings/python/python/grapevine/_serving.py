@@ -18,6 +18,7 @@ from ._forks import delaying_forks
 from ._log import log
 from ._streams import Stream
 from ._types import Error, milliseconds
+from ._values import text_of
 from ._waiting import STEP, Steps, run, run_async, start_thread, suppress_end
 
 if TYPE_CHECKING:
@@ -390,6 +391,6 @@ def _may_be_ctrl_c(error: BaseException) -> bool:
 
 def _printable(value: object) -> str:
     try:
-        return str(value)[:MAX_TEXT].encode(errors="backslashreplace").decode()
+        return text_of(value)[:MAX_TEXT].encode(errors="backslashreplace").decode()
     except BaseException:
         return "(its text cannot be shown)"

@@ -48,6 +48,13 @@ def loads(text: str) -> Any:
     return json.loads(text, object_hook=untagged if BYTES_KEY in text else None)
 
 
+def text_of(value: object) -> str:
+    """Like `str`, except that an enum that is also a string or a number gives that value."""
+    if isinstance(value, enum.Enum) and isinstance(value, (str, int, float)):
+        return str(value.value)
+    return str(value)
+
+
 def _checked(value: Any, encoder: Encoder | None, is_call: bool, depth: int) -> Any:
     """Returns a copy that consists of supported types only."""
     if depth > MAX_DEPTH:
