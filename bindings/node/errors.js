@@ -1,5 +1,7 @@
 'use strict'
 
+const { setImmediate: nextTurn } = require('node:timers/promises')
+
 /** An error from the agent, a call, or the connection to the agent. */
 class GrapevineError extends Error {
   constructor(code, message, options = {}) {
@@ -53,6 +55,8 @@ async function traced(task) {
     return await task()
   } catch (error) {
     if (!(error instanceof GrapevineError)) throw error
+    // A refusal may need no I/O, so a loop that retries would block the process for good.
+    if (error.notRun) await nextTurn()
     const copy = copyOf(error)
     copy.stack = String(origin.stack).replace(/^.*/, () => `${copy.name}: ${copy.message}`)
     throw copy

@@ -227,7 +227,8 @@ class Node extends EventEmitter {
   }
 
   async update(changes, options = {}) {
-    const { set = {}, delete: deleted = [] } = checkOptions(changes, ['set', 'delete'])
+    const { set = {}, delete: keys = [] } = checkOptions(changes, ['set', 'delete'])
+    const deleted = Array.isArray(keys) ? [...keys] : keys
     const entries = entriesOf('set', set).map(([key, value]) => [key, jsonOf(key, value)])
     const copy = objectOf(Object.fromEntries(entries.map(([key, json]) => [key, new Json(json)])))
     const fields = { set: copy, delete: deleted, restorable: this.#isAttached }
@@ -373,6 +374,8 @@ class Node extends EventEmitter {
 
   #call(name, message, data, { timeout, signal, context, detached, custom, ...fields }) {
     if (typeof fields.shard === 'number') fields.shard = String(fields.shard)
+    // The call may be sent later or again, when the application has already changed its objects.
+    const content = contentOf(message, data, custom)
     const call = new OutgoingCall({
       timeout: milliseconds('timeout', timeout),
       signal,
@@ -385,8 +388,9 @@ class Node extends EventEmitter {
       if (fields.prior && !isNested) {
         throw refused('invalid_message', 'prior works only in a handler that has not answered yet')
       }
-      const inherited = isNested ? undefined : context?.custom
-      return { ...fields, ...own, ...contentOf(message, data, custom ?? inherited) }
+      const inherits = !isNested && !content.custom
+      const source = inherits ? contentOf(undefined, undefined, context?.custom) : content
+      return { ...fields, ...own, ...content, custom: source.custom }
     }
     const isIdempotent = fields.idempotent === true
     const send = () => this.#link.request(name, fieldsFor, call.deadline, { isIdempotent })

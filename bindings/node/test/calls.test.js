@@ -327,3 +327,20 @@ test("an error's class can declare that the handler has not run", async (t) => {
   await node.serve('cmd:work', () => Promise.reject(new Busy('busy')))
   await assert.rejects(node.act('cmd:work'), { notRun: true })
 })
+
+test('a request that has to wait is sent with its original arguments', async (t) => {
+  const agent = await startAgent(t)
+  const node = await attach(t, { control: agent.control })
+  await node.serve('cmd:echo', ({ id }, { custom }) => [id, custom.id])
+  await node.set('old', 1)
+  await agent.stop('SIGTERM')
+  const data = { id: 1 }
+  const batch = ['old']
+  const reply = node.act('cmd:echo', data, { custom: data, idempotent: true })
+  const updated = node.update({ delete: batch })
+  data.id = 2
+  batch.pop()
+  await startAgent(t, { control: agent.control })
+  await updated
+  assert.deepEqual([await reply, await node.get('old')], [[1, 1], undefined])
+})

@@ -118,3 +118,14 @@ for (const [status, expected] of ['left', 'failed'].entries()) {
     await until('it has ended', async () => (await observer.members({ states: expected })).length)
   })
 }
+
+test('a loop that retries during an outage lets the event loop run', async (t) => {
+  t.mock.method(process, 'emitWarning', () => {})
+  const node = await attach(t, { control: join(folder(), 'control'), required: false })
+  for (const request of [() => node.waitJoined(), () => node.act('a:1'), () => node.set('a', 1)]) {
+    let hasTurned = false
+    setImmediate(() => (hasTurned = true))
+    await assert.rejects(request, { code: 'no_agent' })
+    assert(hasTurned)
+  }
+})
