@@ -534,8 +534,9 @@ class Member {
 
   #exact(pattern) {
     const action = this.#router.find(pattern, true)
-    // The router also returns the action of the empty pattern.
-    return action === this.#elsewhere ? undefined : action
+    if (!action || action === this.#elsewhere) return undefined
+    // The router may return a more general action, if it has met the other keys in other patterns.
+    return Object.keys(pattern).every((key) => key in action.raw) ? action : undefined
   }
 
   #isOwn(action) {
@@ -652,7 +653,8 @@ class Member {
 
   #beginJoining() {
     this.#isJoining = true
-    this.#router.add({}, this.#elsewhere)
+    // The application may have a catch-all action of its own.
+    if (!this.#router.find({})) this.#router.add({}, this.#elsewhere)
   }
 
   #endJoining() {

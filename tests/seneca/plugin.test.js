@@ -192,6 +192,26 @@ test('the most specific pattern wins on any member, and a local action among equ
   await until('it is withdrawn', async () => (await act(client, 'role:api,cmd:far')).at === 'general')
 })
 
+test('a general local action hides none of the remote patterns that share a cmd', async () => {
+  const there = () => ({ at: 'there' })
+  const actions = { 'role:a,cmd:get': there, 'role:b,cmd:get': there }
+  const server = await member({ pin: 'cmd:get' }, actions)
+  const here = () => ({ at: 'here' })
+  const client = await member({ seeds: [server.addr], wait: 0 }, { 'role:a': here, 'role:b': here })
+  for (const pattern of Object.keys(actions))
+    await until(`${pattern} is known`, async () => (await client.act(pattern)).at === 'there')
+})
+
+test("the application's catch-all action stays, and hides no remote action", async () => {
+  const server = await member({ pin: 'role:api' }, { 'role:api': () => ({ at: 'there' }) })
+  const client = seneca()
+  await new Promise((resolve) => client.ready(resolve))
+  client.add({}, (_, respond) => respond(null, { at: 'here' }))
+  await Gossip(client).start({ seeds: [server.addr], args: FAST, wait: 0 })
+  assert.deepEqual(await act(client, 'role:other'), { at: 'here' })
+  await until('the action is known', async () => (await act(client, 'role:api')).at === 'there')
+})
+
 test('a call waits while its member joins, and fails at once later', async () => {
   const { server, client } = await pair('role:api', { 'role:api,cmd:one': () => ({}) }, {})
   // Added after the start.
