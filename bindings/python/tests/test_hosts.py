@@ -114,15 +114,19 @@ def test_wait_for_an_action_ends_with_the_node(other):
     assert code_of(other.wait_for, "cmd:none", LONG) == "stopped"
 
 
-@pytest.mark.parametrize("run", ["work()", "get_context('fork').Process(target=work).start()"])
+@pytest.mark.parametrize(
+    "run", ["work()", "worker.start()", "ThreadPoolExecutor().submit(worker.start).result()"]
+)
 def test_normal_exit_leaves(program, other, run):
     source = f"""
     import grapevine, sys
+    from concurrent.futures import ThreadPoolExecutor
     from multiprocessing import get_context
     def work():
         node = grapevine.Node(seed=sys.argv[1])
         node.wait_joined()
         print(node.addr)
+    worker = get_context("fork").Process(target=work)
     {run}
     """
     peer = program(source, other.addr).communicate(timeout=LONG)[0].strip()
@@ -154,6 +158,22 @@ def test_exiting_worker_finishes_its_threads_and_calls(program, agent, other, ch
     program(source, agent.control)
     assert other.wait_for("cmd:last", LONG)
     assert other.act("cmd:last", timeout=LONG) == ["done"]
+
+
+def test_worker_reports_its_exception_before_it_waits_for_threads(program):
+    source = """
+    import grapevine, io, multiprocessing, sys, threading
+    def linger():
+        threading.main_thread().join()
+        print("ZeroDivisionError" in sys.stderr.getvalue())
+    def work():
+        grapevine.Node()
+        sys.stderr = io.StringIO()
+        threading.Thread(target=linger).start()
+        1 / 0
+    multiprocessing.get_context("fork").Process(target=work).start()
+    """
+    assert program(source).communicate(timeout=LONG)[0] == "True\n"
 
 
 def test_writing_to_a_dead_agent_raises_no_sigpipe(program, agent):

@@ -701,18 +701,18 @@ def _leave_at_exit_of_worker() -> None:
     global _worker
     process = sys.modules.get("multiprocessing")
     if process and process.parent_process() and _worker != os.getpid():
-        from multiprocessing.util import Finalize
-
         _worker = os.getpid()
-        Finalize(None, _leave_after_threads, exitpriority=-1)
+        # Its finalizers run too early: before it prints its exception and waits for its threads.
+        if wait_for_threads := getattr(threading, "_shutdown", None):
+            setattr(threading, "_shutdown", lambda: _leave_after(wait_for_threads))
 
 
-def _leave_after_threads() -> None:
-    """Unlike `atexit` handlers, a worker's finalizers run before it has waited for its threads."""
-    # `multiprocessing` makes this call next. Merely joining would hang on an idle thread pool.
-    if wait_for_threads := getattr(threading, "_shutdown", None):
+def _leave_after(wait_for_threads: Callable[[], None]) -> None:
+    try:
+        # This fails in a worker that was forked from a thread pool.
         wait_for_threads()
-    _leave_all()
+    finally:
+        _leave_all()
 
 
 def _in_child() -> None:
