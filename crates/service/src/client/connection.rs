@@ -379,7 +379,7 @@ impl Connection {
         if let Err(refusal) = self.register(number, waiting) {
             return refusal;
         }
-        if let Err(unsent) = self.send(number, request) {
+        if let Err(unsent) = self.send(number, deadline, request) {
             self.finish(self.calls.lock(), number);
             return self.not_sent(unsent);
         }
@@ -424,16 +424,16 @@ impl Connection {
     }
 
     /// Sends a request that expects no answer.
-    pub(crate) fn tell(&self, request: &str) -> Reply {
+    pub(crate) fn tell(&self, deadline: Instant, request: &str) -> Reply {
         let number = self.last_id.fetch_add(1, Ordering::Relaxed) | UNANSWERED;
-        match self.send(number, request) {
+        match self.send(number, deadline, request) {
             Ok(()) => Reply::Result("null".to_owned()),
             Err(unsent) => self.not_sent(unsent),
         }
     }
 
-    fn send(&self, number: u64, request: &str) -> Result<(), Unsent> {
-        self.outbox.send(&seneca::with_id(&self.id(number), request), sync::now())
+    fn send(&self, number: u64, deadline: Instant, request: &str) -> Result<(), Unsent> {
+        self.outbox.send_request(&seneca::with_id(&self.id(number), request), deadline)
     }
 
     fn not_sent(&self, unsent: Unsent) -> Reply {

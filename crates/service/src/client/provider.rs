@@ -204,7 +204,7 @@ impl Provider {
                 count(&self.calls);
             }
             if awaited == Awaited::Nothing {
-                return connection.tell(&request);
+                return connection.tell(deadline, &request);
             }
             let answers_before = connection.answers();
             let reply = connection.call(deadline, awaited == Awaited::IdempotentAnswer, &request);

@@ -99,7 +99,7 @@ enum Written {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Writer {
     /// A caller or a handler, which has other work to do.
-    Sender,
+    Sender { return_by: Option<Instant> },
     /// A thread that was started for a slow reader.
     Dedicated,
 }
@@ -147,6 +147,24 @@ impl Outbox {
     /// Sends a line, which must end in a newline. The buffer grows as far as the budget allows, and
     /// after that this waits for the reader until `deadline`.
     pub(crate) fn send(self: &Arc<Self>, line: &[u8], deadline: Instant) -> Result<(), Unsent> {
+        self.send_as(Writer::Sender { return_by: None }, line, deadline)
+    }
+
+    /// Like `send`, but never waits for space, and returns by `deadline`.
+    pub(crate) fn send_request(
+        self: &Arc<Self>,
+        line: &[u8],
+        deadline: Instant,
+    ) -> Result<(), Unsent> {
+        self.send_as(Writer::Sender { return_by: Some(deadline) }, line, sync::now())
+    }
+
+    fn send_as(
+        self: &Arc<Self>,
+        sender: Writer,
+        line: &[u8],
+        deadline: Instant,
+    ) -> Result<(), Unsent> {
         let mut state = self.wait_for_space(line.len(), deadline)?;
         if self.is_closed() {
             return Err(Unsent::Closed);
@@ -169,8 +187,8 @@ impl Outbox {
             bytes = &first_piece;
         }
         drop(state);
-        match self.write_all(bytes, Writer::Sender) {
-            Written::All => self.write_backlog(),
+        match self.write_all(bytes, sender) {
+            Written::All => self.write_backlog(sender),
             Written::HandedOver => {}
             Written::Failed => {
                 self.close();
@@ -181,15 +199,15 @@ impl Outbox {
     }
 
     /// Writes what is left of this sender's line, and what others have buffered in the meantime.
-    fn write_backlog(self: &Arc<Self>) {
+    fn write_backlog(self: &Arc<Self>, sender: Writer) {
         let mut lines = Vec::new();
         let mut rounds = 0;
         while self.take_waiting(&mut lines) {
             rounds += 1;
-            if rounds >= ROUNDS && self.hand_over(&lines) {
+            if rounds >= ROUNDS && self.hand_over(&lines, sender) {
                 return;
             }
-            match self.write_all(&lines, Writer::Sender) {
+            match self.write_all(&lines, sender) {
                 Written::All => {}
                 Written::HandedOver => return,
                 Written::Failed => {
@@ -284,11 +302,13 @@ impl Outbox {
     }
 
     /// Starts a writer thread for the remaining bytes, so that the sender need not wait. Returns
-    /// `false` if there is no memory for them.
-    fn hand_over(self: &Arc<Self>, rest: &[u8]) -> bool {
+    /// `false` if there is no memory for them and the sender still has time to write them itself.
+    fn hand_over(self: &Arc<Self>, rest: &[u8], from: Writer) -> bool {
+        let Writer::Sender { return_by } = from else { return false };
         let mut state = self.state.lock();
         let before = std::mem::replace(&mut state.taken, rest.len());
-        if !state.reserve(0) {
+        // This exceeds the budget by one line at most, since no other fits until it is written.
+        if !state.reserve(0) && return_by.is_none_or(|time| sync::now() < time) {
             state.taken = before;
             return false;
         }
@@ -328,7 +348,7 @@ impl Outbox {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(_) => return Written::Failed,
             }
-            if writer == Writer::Sender && self.hand_over(&bytes[written..]) {
+            if self.hand_over(&bytes[written..], writer) {
                 return Written::HandedOver;
             }
             let now = sync::now();
@@ -402,6 +422,18 @@ impl Outbox {
 mod tests {
     use super::*;
     use std::net::{TcpListener, TcpStream};
+
+    #[test]
+    fn requests_keep_their_deadline_without_memory() {
+        let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = Stream::new(TcpStream::connect(frozen.local_addr().unwrap()).unwrap());
+        sockets::prepare(&stream).unwrap();
+        let outbox = Outbox::new(&Arc::new(stream), &MemoryBudget::new(0));
+        let deadline = sync::now() + Duration::from_millis(20);
+        assert_eq!(outbox.send_request(&vec![b'\n'; 16 << 20], deadline), Ok(()));
+        assert_eq!(outbox.send_request(b"\n", deadline), Err(Unsent::Full));
+        outbox.close();
+    }
 
     /// A partially written frame resumes where it left off.
     #[test]
