@@ -701,4 +701,13 @@ mod tests {
         path_states.handle_interval(Instant::ZERO + PATH_TTL * 2, ms(1_000));
         assert_eq!(path_states.0.capacity(), 0);
     }
+
+    #[test]
+    fn timeout_is_capped_however_late_the_answers_were() {
+        let mut path_state = PathState::new(RttEstimator::UNKNOWN, Instant::ZERO);
+        for minute in 1..20 {
+            path_state.sample(Instant::ZERO + ms(60_000 * minute), ms(50_000));
+        }
+        assert_eq!(path_state.timeout(Duration::ZERO, 5), MAX_TIMEOUT);
+    }
 }

@@ -726,3 +726,29 @@ fn become_ready(cx: &mut Context) {
         peers => log_at!(cx.out, Info, Join, "joined a cluster of {} members", peers + 1),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_that_is_still_fetching_the_state_looks_for_a_lost_seed() {
+        let cx = &mut Context::with_peers(1);
+        cx.config.seeds = vec!["127.0.0.1:7000".to_owned()];
+        let mut joiner = Joiner::new(cx);
+        let peer = cx.members.alive()[0];
+        let heartbeat = Heartbeat {
+            counter: 1,
+            status: cx.members.own_record().status,
+            fingerprint: cx.members.fingerprint(),
+            is_joining: false,
+            is_answer: false,
+            table_sum: 0,
+        };
+        joiner.initial.agree(cx, peer, &heartbeat);
+        assert!(!cx.has_joined());
+        let before = cx.stats.datagrams_sent;
+        joiner.look_for_members(cx);
+        assert!(cx.stats.datagrams_sent > before);
+    }
+}

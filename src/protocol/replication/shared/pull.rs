@@ -529,7 +529,10 @@ impl Pull {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::protocol::congestion::Flight;
 
     #[test]
     fn pull_leaves_a_silent_server_only_when_its_request_is_over() {
@@ -550,5 +553,33 @@ mod tests {
         assert_eq!(pull.server.to, first.to);
         time_out(&mut pull, cx);
         assert_eq!(pull.server.to, second.to);
+    }
+
+    #[test]
+    fn pull_gets_its_share_of_a_window_that_transfers_have_filled() {
+        let cx = &mut Context::with_peers(1);
+        let server = cx.members.alive()[0];
+        let path_state = cx.path_state_mut(server);
+        let delays = path_state.sample(Instant::ZERO, Duration::from_millis(1));
+        let flight = Flight { bytes: path_state.room(), span: Duration::ZERO };
+        path_state.incoming.adapt(Instant::ZERO, flight, delays);
+        let window = path_state.room();
+        path_state.requested = window;
+        Pull::of_table(cx.path_to(server), &cx.table, 0, false).advance(cx, true);
+        assert_eq!(cx.path_state(server).requested - window, window / MAX_PULLS);
+    }
+
+    #[test]
+    fn bucket_that_has_arrived_whole_is_not_fetched_again() {
+        let cx = &mut Context::with_peers(1);
+        let mut pull = Pull::of_table(cx.path_to(cx.members.alive()[0]), &cx.table, 0, false);
+        let only = |bucket| std::array::from_fn(|index| index == bucket);
+        pull.listing.as_mut().unwrap().whole_buckets = only(0);
+        let keys = (0_u32..).map(|number| number.to_string()).filter(|key| bucket_of(key) == 1);
+        let with_timestamp_and_hash = |key: String| rmp_serde::to_vec(&(key, 1, 1)).unwrap();
+        let items: Vec<u8> = keys.take(MANY_KEYS).flat_map(with_timestamp_and_hash).collect();
+        let page = Page { is_last: true, is_joining: false, changes: 1, items: &items };
+        pull.read_page(cx, &page, Instant::ZERO);
+        assert_eq!(pull.listing.unwrap().whole_buckets, only(1));
     }
 }

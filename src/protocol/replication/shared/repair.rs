@@ -569,3 +569,47 @@ impl Candidate {
 fn has_all_of(table: &Table, sum: u64) -> bool {
     sum == 0 || sum == table.sum()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::membership;
+
+    fn candidate(cx: &Context, peer: PeerAddr) -> Candidate {
+        Candidate {
+            path: cx.path_to(peer),
+            sum: 1,
+            added: cx.now,
+            is_urgent: false,
+            is_established: true,
+            handover: None,
+        }
+    }
+
+    #[test]
+    fn pull_from_a_silent_member_makes_way_for_a_routine_comparison() {
+        let cx = &mut Context::with_peers(2);
+        let [silent, other] = [0, 1].map(|index| cx.members.alive()[index]);
+        let mut repair = Repair::default();
+        repair.add(candidate(cx, silent));
+        repair.flush(cx);
+        for _ in 0..MAX_FAILURES {
+            cx.now = repair.next_deadline().unwrap();
+            repair.line_up(candidate(cx, other), cx.config.interval);
+            repair.handle_deadlines(cx);
+            repair.flush(cx);
+        }
+        assert!(repair.candidates().all(|it| it.path.peer() != silent));
+    }
+
+    #[test]
+    fn join_that_has_the_table_does_not_wait_for_a_member_that_is_gone() {
+        let cx = &mut Context::with_peers(2);
+        let peer = cx.members.alive()[0];
+        let mut repair = Repair { complete_at: Some(cx.now), ..Repair::default() };
+        repair.add(candidate(cx, peer));
+        assert!(repair.holds_up_join(&cx.members, cx.now, cx.now, cx.now));
+        membership::report(cx, peer, MemberState::Left, None);
+        assert!(!repair.holds_up_join(&cx.members, cx.now, cx.now, cx.now));
+    }
+}

@@ -370,6 +370,8 @@ fn is_outpaced(first: &Delta, delta: &Delta) -> bool {
 #[cfg(not(shuttle))]
 mod tests {
     use super::*;
+    use crate::protocol::replication::transfer::running::{Target, Transfer};
+    use crate::protocol::replication::transfer::servers;
     use crate::protocol::wire::{End, Fragment, SAFE_DATAGRAM};
 
     #[test]
@@ -418,5 +420,22 @@ mod tests {
         let digests: Vec<Digest> = request.digests(1).flatten().collect();
         let (last, others) = digests.split_last().unwrap();
         assert!(last.until == 0 && others.iter().all(|digest| digest.until > 0), "{digests:?}");
+    }
+
+    #[test]
+    fn outpaced_transfer_leaves_a_busy_server_that_has_sent_nothing() {
+        let cx = &mut Context::with_peers(2);
+        let [owner, other] = [0, 1].map(|index| cx.members.alive()[index]);
+        let mut entries = EntriesTransfer::new(vec![(owner, 5)], Scope::All, true);
+        entries.is_outpaced = true;
+        let mut transfer = Transfer::new(Target::Entries(entries), cx.path_to(owner), cx.now);
+        // The next server is chosen at random, but must never be the same one.
+        for _ in 0..20 {
+            let (id, _) = transfer.requests.begin(cx, owner, 1);
+            transfer.requests.queued(cx, id);
+            let ended = transfer.requests.end(cx);
+            let next = servers::next(cx, &mut transfer, ended, None, None);
+            assert_eq!(next.map(|path| path.peer()), Some(other));
+        }
     }
 }

@@ -693,6 +693,7 @@ mod tests {
     use crate::protocol::congestion::Flight;
     use crate::protocol::membership;
     use crate::protocol::state::ValueId;
+    use crate::protocol::wire::{End, Fragment};
 
     #[test]
     fn transfer_does_not_wait_for_room_at_a_silent_server_that_has_left() {
@@ -737,5 +738,34 @@ mod tests {
             transfers.free(&cx.config.limits, Share::Entries),
             cx.config.limits.transfer_datagrams / 4
         );
+    }
+
+    #[test]
+    fn promised_value_leaves_room_for_another_to_begin() {
+        let cx = &mut Context::with_peers(1);
+        let owner = cx.members.alive()[0];
+        let name = ValueKey { owner, generation: 1, key: "large".into() };
+        let value =
+            ValueTransfer::new(name, ValueKind::Permanent, ValueId { size: 60_000, hash: 1 }, 0);
+        let mut transfers = Transfers::default();
+        transfers.running.push(Transfer::new(Target::Value(value), cx.path_to(owner), cx.now));
+        let free = transfers.free(&cx.config.limits, Share::Values);
+        let (id, _) = transfers.running[0].requests.begin(cx, owner, free);
+        assert!(!transfers.may_begin(&cx.config.limits, Share::Values));
+        let promise = Fragment { id, sequence: 0, end: End::No };
+        transfers.running[0].requests.refused(cx, &promise);
+        assert!(transfers.may_begin(&cx.config.limits, Share::Values));
+    }
+
+    #[test]
+    fn join_does_not_wait_for_the_entries_of_a_member_that_is_gone() {
+        let cx = &mut Context::with_peers(2);
+        let owner = cx.members.alive()[0];
+        let mut transfers = Transfers::default();
+        let entries = EntriesTransfer::new(vec![(owner, 5)], Scope::All, true);
+        transfers.begin(cx, Target::Entries(entries), cx.path_to(owner), cx.now);
+        assert!(transfers.is_fetching_since(&cx.members, cx.now));
+        membership::report(cx, owner, MemberState::Left, None);
+        assert!(!transfers.is_fetching_since(&cx.members, cx.now));
     }
 }

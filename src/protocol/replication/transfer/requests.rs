@@ -598,4 +598,11 @@ mod tests {
         assert!(requests.has_request(first));
         assert_eq!(cx.path_state(cx.me()).requested, 0);
     }
+
+    #[test]
+    fn losing_one_small_datagram_does_not_end_the_use_of_large_ones() {
+        let answer = Answer { count: 9, sent: 10, has_large: false, ..Answer::default() };
+        let requests = Requests { mtu: Mtu::Large, answer, ..Requests::default() };
+        assert_eq!(requests.next_mtu(), Mtu::Large);
+    }
 }

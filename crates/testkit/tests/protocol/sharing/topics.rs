@@ -212,6 +212,24 @@ fn first_messages_are_not_skipped_silently_after_the_clock_stood_still() {
     });
 }
 
+/// A member that has been forgotten has no suspicion to refute.
+#[test]
+fn subscriber_whose_clock_stood_still_until_it_was_forgotten_loses_nothing_silently() {
+    each_seed(|sim| {
+        let nodes = start_all(sim, 2, |number| builder(number).grace(secs(10)));
+        let mut reader = Reader::new(&nodes[1]);
+        let sleeper = nodes[1].addr();
+        sim.isolate(sleeper);
+        sim.engine().sleep(sleeper);
+        Publisher::new(&nodes[0]).publish(1);
+        sim.run_for(secs(40));
+        assert!(nodes[0].member(sleeper).is_none());
+        sim.heal();
+        sim.run_for(TIMEOUT);
+        reader.assert_has_or_was_told(1);
+    });
+}
+
 #[test]
 fn suspicion_is_reported_only_soon_after_an_old_message_was_skipped() {
     for (pause, notices) in [(secs(10), 1), (secs(200), 0)] {

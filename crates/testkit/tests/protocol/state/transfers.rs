@@ -166,6 +166,23 @@ fn message_outlasts_a_transfer_of_the_whole_map_that_omits_it() {
     }
 }
 
+#[test]
+fn transfer_of_the_whole_map_does_not_bring_back_an_expired_message() {
+    let key = Key::from("grapevine/message/0");
+    let content = Content::Value(Value::encode("hello").unwrap());
+    let message =
+        DeltaEntry { key: key.clone(), version: 2, content, ttl: Some(secs(1)), continues: false };
+    let first = Delta { generation: 1, from: 1, to: 2, owner_version: 2, ..Delta::default() };
+    let whole = Delta { from: 0, to: 9, gc_version: 5, owner_version: 9, ..first };
+    let limits = Limits::default();
+    let mut copy = Replica::empty(1);
+    copy.apply(Instant::ZERO, &first, [message.clone()].into_iter(), &limits, |_| (), |_| ());
+    let later = Instant::ZERO + secs(2);
+    assert!(copy.expire_next(later).is_some());
+    copy.apply(later, &whole, [message].into_iter(), &limits, |_| (), |_| ());
+    assert!(copy.map().get(&key).is_none());
+}
+
 /// The member asks for the value before the others have it, and gives up for a while.
 #[test]
 fn large_value_of_an_owner_out_of_reach_comes_from_others() {
