@@ -71,7 +71,7 @@ impl Runtime {
     pub(super) fn review_address_for(self: &Arc<Self>, name: &str, addrs: &[SocketAddr]) {
         let Some(chooser) = &self.chooser else { return };
         let mut chooser = chooser.lock();
-        chooser.resolved(name, addrs);
+        chooser.on_resolved(name, addrs);
         self.choose_address(chooser);
     }
 
@@ -176,7 +176,7 @@ impl Chooser {
         self.choice.ip().is_none()
     }
 
-    fn resolved(&mut self, name: &str, addrs: &[SocketAddr]) {
+    fn on_resolved(&mut self, name: &str, addrs: &[SocketAddr]) {
         for seed in self.seeds.iter_mut().chain(&mut self.extra_seeds) {
             if seed.is_hostname && seed.name == name {
                 // Many systems resolve their own hostname to a loopback address, but others don't.
@@ -243,7 +243,7 @@ impl Chooser {
         while !self.choice.has_routes()
             && let Some((name, addrs)) = lookups.next(deadline)
         {
-            self.resolved(&name, &addrs);
+            self.on_resolved(&name, &addrs);
             self.choose();
         }
     }

@@ -316,7 +316,7 @@ impl Runtime {
                 "cannot send datagrams, most recently to {to}: {problem}; will keep trying"
             );
         }
-        self.core.lock().send_failed(to, problem);
+        self.core.lock().on_send_failed(to, problem);
     }
 
     /// The combined counters of the core, the threads and the transport.

@@ -86,7 +86,9 @@ impl Runtime {
             self.review_address_for(name, addrs);
         }
         let result = result.as_deref().map_err(String::as_str);
-        self.act(&mut Output::new(), |core, now, out| core.seed_resolved(now, name, result, out));
+        self.act(&mut Output::new(), |core, now, out| {
+            core.on_seed_resolved(now, name, result, out)
+        });
     }
 }
 

@@ -379,7 +379,7 @@ impl Engine {
             self.trace.line(self.now, at, format_args!("lookup of {seed}: {answer:?}"));
             let answer = answer.as_deref().map_err(String::as_str);
             self.call(at, Cause::Call, |core, now, out| {
-                core.seed_resolved(now, &seed, answer, out)
+                core.on_seed_resolved(now, &seed, answer, out)
             });
         }
     }

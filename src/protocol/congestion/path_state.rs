@@ -317,7 +317,7 @@ impl PathState {
     }
 
     /// Notes that nothing has come back for what was `sent` at that time.
-    pub(crate) fn timed_out(&mut self, now: Instant, sent: Instant) {
+    pub(crate) fn on_timed_out(&mut self, now: Instant, sent: Instant) {
         if sent < self.last_outcome {
             return;
         }
@@ -343,7 +343,7 @@ impl PathState {
     }
 
     /// Adapts the incoming window to an answer.
-    pub(crate) fn answered(&mut self, now: Instant, answer: &Delivery) {
+    pub(crate) fn on_answered(&mut self, now: Instant, answer: &Delivery) {
         let Delivery { sent, expected, arrived, .. } = *answer;
         let mut delays = answer.last;
         let mut span = answer.gap * (sent as u32 - 1);
@@ -602,9 +602,9 @@ mod tests {
         let mut now = Instant::ZERO;
         let timeouts = [(); 7].map(|()| {
             let timeout = path_state.timeout(Duration::ZERO, 0);
-            path_state.timed_out(now + timeout, now);
+            path_state.on_timed_out(now + timeout, now);
             // Everything that was sent together counts once.
-            path_state.timed_out(now + timeout, now);
+            path_state.on_timed_out(now + timeout, now);
             now = now + timeout;
             timeout.as_millis()
         });
@@ -618,7 +618,7 @@ mod tests {
         let mut path_state = PathState::new(RttEstimator::UNKNOWN, Instant::ZERO);
         let outage = Instant::ZERO + WINDOW_TTL * 10;
         for _ in 0..7 {
-            path_state.timed_out(outage, outage);
+            path_state.on_timed_out(outage, outage);
         }
         let [soon, later] = [WINDOW_TTL / 2, WINDOW_TTL * 2].map(|time| {
             path_state.forget_old_trouble(outage + time);

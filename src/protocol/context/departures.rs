@@ -106,7 +106,7 @@ impl Departures {
     }
 
     /// Notes that more of a peer's map has arrived, which can happen after its departure.
-    pub(crate) fn map_changed(&mut self, now: Instant, peer: PeerAddr, member: &Peer) {
+    pub(crate) fn on_map_changed(&mut self, now: Instant, peer: PeerAddr, member: &Peer) {
         if member.state() != MemberState::Alive {
             self.merge(now, describe(now, peer, member, member.state()));
         }

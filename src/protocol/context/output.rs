@@ -22,7 +22,7 @@ pub struct Output {
     /// The events, in the order in which they happened.
     pub events: Vec<Event>,
     /// Seeds to resolve, as `HOST:PORT`. Pass the results to
-    /// [`Core::seed_resolved`](crate::protocol::Core::seed_resolved).
+    /// [`Core::on_seed_resolved`](crate::protocol::Core::on_seed_resolved).
     pub resolve: Vec<String>,
     /// Whether something has happened that a caller may be waiting for, but that has no event, such
     /// as the end of a join or the answer to a ping.
@@ -154,7 +154,7 @@ impl Output {
     }
 
     /// Reports that this node was paused.
-    pub(crate) fn paused(&mut self, duration: Duration) {
+    pub(crate) fn on_paused(&mut self, duration: Duration) {
         self.events.push(Event::Paused { duration });
         log_at!(
             self,

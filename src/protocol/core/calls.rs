@@ -110,7 +110,7 @@ impl Core {
     }
 
     /// Handles the result of looking up a seed from [`Output::resolve`].
-    pub fn seed_resolved(
+    pub fn on_seed_resolved(
         &mut self,
         now: Instant,
         name: &str,
@@ -118,7 +118,7 @@ impl Core {
         out: &mut Output,
     ) {
         if !self.has_left() {
-            self.step(now, out, |core| core.joiner.resolved(&mut core.cx, name, result));
+            self.step(now, out, |core| core.joiner.on_resolved(&mut core.cx, name, result));
         }
     }
 
@@ -134,7 +134,7 @@ impl Core {
     }
 
     /// Notes that a datagram could not be sent, in case it went to a seed.
-    pub(crate) fn send_failed(&mut self, to: SocketAddr, problem: String) {
+    pub(crate) fn on_send_failed(&mut self, to: SocketAddr, problem: String) {
         self.joiner.note_answer(to, &Answer::NotSent(problem));
     }
 

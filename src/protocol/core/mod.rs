@@ -309,7 +309,7 @@ impl Core {
             core.route_notices();
             let may_miss = |peer| core.broadcast.may_miss(now, peer);
             for unrefuted in core.suspicions.handle_deadline(&mut core.cx, may_miss) {
-                core.observers.failed(&mut core.cx, unrefuted);
+                core.observers.on_failed(&mut core.cx, unrefuted);
             }
         });
     }
@@ -343,7 +343,7 @@ impl Core {
             let result = opened.and_then(|opened| core.handle_opened(from, &opened, size));
             if let Err(reason) = result {
                 core.cx.refuse(reason, from);
-                core.joiner.refused(&core.cx, from, reason);
+                core.joiner.on_refused(&core.cx, from, reason);
             }
             core.cx.reply_budget = None;
             core.opened = buffer;
@@ -363,18 +363,18 @@ impl Core {
         match self.admission.admit(cx, from, opened, size, welcome) {
             Ok(Admitted::Message(sender)) => self.handle_admitted(&sender, opened),
             Ok(Admitted::FirstContact) => {
-                self.joiner.contacted(cx, opened.header.sender);
+                self.joiner.on_contacted(cx, opened.header.sender);
                 Ok(())
             }
             Ok(Admitted::Echo(id)) => {
-                self.joiner.answered(cx, id, &Answer::Echo);
+                self.joiner.on_answered(cx, id, &Answer::Echo);
                 Ok(())
             }
             Err(reason) => {
                 match (reason, &opened.message) {
                     (Refusal::WrongCluster, Message::Retry(retry)) => {
                         let cluster = opened.header.cluster.to_owned();
-                        self.joiner.answered(cx, retry.id, &Answer::OtherCluster(cluster));
+                        self.joiner.on_answered(cx, retry.id, &Answer::OtherCluster(cluster));
                     }
                     (Refusal::WrongReceiver, Message::Heartbeat(_) | Message::Probe(_)) => {
                         self.joiner.mistaken_for_predecessor(cx, from);
@@ -511,7 +511,7 @@ impl Core {
     fn route_retry(&mut self, sender: &Sender, retry: Retry) -> Result<(), Refusal> {
         let Retry { id, seed } = retry;
         let cx = &mut self.cx;
-        let was_first_contact = self.joiner.answered(cx, id, &Answer::Member(sender.peer));
+        let was_first_contact = self.joiner.on_answered(cx, id, &Answer::Member(sender.peer));
         if was_first_contact {
             self.joiner.borrow_seed(cx.me(), sender.peer, seed);
             self.anti_entropy.introduce(cx, &sender.path);
@@ -611,19 +611,19 @@ impl Core {
                 Notice::NeedsSuccessor => self.joiner.look_for_members(cx),
                 Notice::StartedCluster => self.observers.announce_readiness(cx),
                 Notice::StateChanged(peer) => {
-                    self.observers.state_changed(cx, peer);
-                    self.broadcast.state_changed(cx, peer);
+                    self.observers.on_state_changed(cx, peer);
+                    self.broadcast.on_state_changed(cx, peer);
                 }
                 Notice::ReportedFailed { peer, generation } => {
                     self.failure_notices.add(peer, generation)
                 }
-                Notice::Restarted(peer) => self.observers.restarted(cx, peer),
+                Notice::Restarted(peer) => self.observers.on_restarted(cx, peer),
                 Notice::Suspected(peer) => {
                     self.suspicions.begin(cx, peer, self.observers.relay_rtt(peer))
                 }
                 Notice::Returned(peer) => {
-                    self.observers.refuted(cx.awake, &cx.members, peer);
-                    self.suspicions.refuted(cx, peer);
+                    self.observers.on_refuted(cx.awake, &cx.members, peer);
+                    self.suspicions.on_refuted(cx, peer);
                     self.anti_entropy.catch_up();
                     self.repair.catch_up(cx.now);
                 }
@@ -633,7 +633,7 @@ impl Core {
                 Notice::MissingValues(owner, source) => {
                     self.transfers.fetch_values(cx.now, owner, source)
                 }
-                Notice::ValueArrived(owner) => self.server.value_arrived(cx, owner),
+                Notice::ValueArrived(owner) => self.server.on_value_arrived(cx, owner),
                 Notice::MapArriving(peer) => membership::check_arrival(cx, peer),
                 Notice::Compare(peer) => self.anti_entropy.reconnect(cx, peer),
                 Notice::SignOfLife(peer) => {
@@ -682,7 +682,7 @@ impl Core {
 
     /// Recovers from a long pause, during which this node may have missed anything.
     fn resume(&mut self, pause: Duration) {
-        self.cx.out.paused(pause);
+        self.cx.out.on_paused(pause);
         self.transfers.resume(self.cx.now);
         self.repair.resume(self.cx.now);
         self.anti_entropy.catch_up();

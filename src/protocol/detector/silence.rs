@@ -111,13 +111,13 @@ impl Silence {
     }
 
     /// Bases the timeouts on a new estimate of the distance.
-    pub(super) fn measured(&mut self, distance: Option<Duration>) {
+    pub(super) fn on_measured(&mut self, distance: Option<Duration>) {
         self.distance = distance;
     }
 
     /// Counts a probe. The first goes only to the member itself. `last_heard` is when this node
     /// last heard from anyone.
-    pub(super) fn probed(
+    pub(super) fn on_probed(
         &mut self,
         timeouts: &Timeouts,
         awake: AwakeInstant,
@@ -152,7 +152,7 @@ impl Silence {
     }
 
     /// Notes that another member has been asked for a second opinion.
-    pub(super) fn asked(&mut self, other: PeerAddr) {
+    pub(super) fn on_asked(&mut self, other: PeerAddr) {
         if self.opinions.len() < MAX_OPINIONS && self.opinions.iter().all(|(it, _)| *it != other) {
             self.opinions.push((other, Opinion::Outstanding));
         }
@@ -188,7 +188,12 @@ impl Silence {
     }
 
     /// Ends the silence with a new sign of life.
-    pub(super) fn heard(&mut self, timeouts: &Timeouts, sign: SignOfLife, extra_timeout: Duration) {
+    pub(super) fn on_heard(
+        &mut self,
+        timeouts: &Timeouts,
+        sign: SignOfLife,
+        extra_timeout: Duration,
+    ) {
         debug_assert!(self.is_ended_by(sign));
         match sign.kind {
             // The answer to a probe comes between two regular heartbeats.
@@ -208,14 +213,14 @@ impl Silence {
     }
 
     /// Ends the silence because the member has refuted a report.
-    pub(super) fn refuted(&mut self, awake: AwakeInstant, extra_timeout: Duration) {
+    pub(super) fn on_refuted(&mut self, awake: AwakeInstant, extra_timeout: Duration) {
         self.detector.alive(awake);
         self.extra_timeout = extra_timeout;
-        self.excused();
+        self.on_excused();
     }
 
     /// Discards the probes so far, because this node may have missed the answers.
-    pub(super) fn excused(&mut self) {
+    pub(super) fn on_excused(&mut self) {
         self.probes = Probes::default();
         self.detector.skip_interval();
     }

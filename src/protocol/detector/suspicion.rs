@@ -125,7 +125,7 @@ impl Suspicions {
     }
 
     /// Notes that this node or a peer has refuted a report.
-    pub(crate) fn refuted(&mut self, cx: &mut Context, peer: PeerAddr) {
+    pub(crate) fn on_refuted(&mut self, cx: &mut Context, peer: PeerAddr) {
         self.extends_until = cx.awake + EXTENSION;
         if let Ok(index) = self.find(peer) {
             debug!(

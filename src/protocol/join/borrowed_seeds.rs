@@ -38,7 +38,7 @@ impl BorrowedSeeds {
         }
     }
 
-    pub(super) fn answered(&mut self, me: PeerAddr, peer: PeerAddr, seed: u32) {
+    pub(super) fn on_answered(&mut self, me: PeerAddr, peer: PeerAddr, seed: u32) {
         self.has_answer = true;
         if seed == Retry::NO_SEED || seed == as_seed(me) {
             return;

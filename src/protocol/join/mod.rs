@@ -245,7 +245,7 @@ impl Joiner {
     // Answers.
 
     /// Handles the answer to the contact with this ID. Returns whether that contact was pending.
-    pub(super) fn answered(&mut self, cx: &mut Context, id: u32, answer: &Answer) -> bool {
+    pub(super) fn on_answered(&mut self, cx: &mut Context, id: u32, answer: &Answer) -> bool {
         let Some(FirstContact { to, sent, .. }) = self.contacts.take(cx.now, id) else {
             return false;
         };
@@ -260,7 +260,7 @@ impl Joiner {
         }
         if let Answer::Member(peer) = answer {
             // On a long link, getting to know that member takes longer than a seed usually waits.
-            self.contacted(cx, *peer);
+            self.on_contacted(cx, *peer);
         }
         true
     }
@@ -274,16 +274,16 @@ impl Joiner {
     }
 
     /// Handles the result of looking up a seed.
-    pub(super) fn resolved(
+    pub(super) fn on_resolved(
         &mut self,
         cx: &mut Context,
         name: &str,
         result: Result<&[SocketAddr], &str>,
     ) {
         let is_searching = self.initial.is_searching();
-        self.initial.resolved(cx, &mut self.contacts, name, result);
+        self.initial.on_resolved(cx, &mut self.contacts, name, result);
         for request in &mut self.requests {
-            request.join.resolved(cx, &mut self.contacts, name, result);
+            request.join.on_resolved(cx, &mut self.contacts, name, result);
         }
         if !is_searching
             && result.is_ok()
@@ -397,7 +397,7 @@ impl Joiner {
     pub(super) fn borrow_seed(&mut self, me: PeerAddr, peer: PeerAddr, seed: u32) {
         let asked = self.requests.iter().flat_map(|request| &request.join.seeds);
         if self.initial.seeds.is_empty() || asked.flat_map(Seed::members).any(|it| it == peer) {
-            self.borrowed_seeds.answered(me, peer, seed);
+            self.borrowed_seeds.on_answered(me, peer, seed);
         }
     }
 
@@ -422,7 +422,7 @@ impl Joiner {
 
     /// Notes that a member has answered, or is trying to reach this node. On a bad network, a join
     /// takes many attempts.
-    pub(super) fn contacted(&mut self, cx: &Context, peer: PeerAddr) {
+    pub(super) fn on_contacted(&mut self, cx: &Context, peer: PeerAddr) {
         if cx.has_joined() {
             return;
         }
@@ -436,7 +436,7 @@ impl Joiner {
 
     /// Notes a refused datagram, which may still be evidence of a running cluster: a seed with
     /// different encryption keys, or another cluster name.
-    pub(super) fn refused(&mut self, cx: &Context, from: SocketAddr, reason: Refusal) {
+    pub(super) fn on_refused(&mut self, cx: &Context, from: SocketAddr, reason: Refusal) {
         if cx.has_joined() {
             return;
         }

@@ -40,11 +40,11 @@ impl Pacing {
         now - self.last_result < REUSE_WHILE_NEEDED
     }
 
-    pub(super) fn requested(&mut self, now: Instant) {
+    pub(super) fn on_requested(&mut self, now: Instant) {
         self.requested.get_or_insert(now);
     }
 
-    pub(super) fn finished(&mut self, now: Instant) {
+    pub(super) fn on_finished(&mut self, now: Instant) {
         self.last_request = self.requested.take().unwrap_or(now);
         self.first_request.get_or_insert(self.last_request);
         self.last_result = now;

@@ -213,12 +213,12 @@ impl Join {
     /// Notes the result of contacting an address, in case it belongs to a seed.
     pub(super) fn note_answer(&mut self, to: SocketAddr, answer: &Answer) {
         for seed in &mut self.seeds {
-            seed.answered(to, answer);
+            seed.on_answered(to, answer);
         }
     }
 
     /// Handles the result of a lookup, and contacts the addresses if the join is still searching.
-    pub(super) fn resolved(
+    pub(super) fn on_resolved(
         &mut self,
         cx: &mut Context,
         contacts: &mut Contacts,
@@ -229,7 +229,7 @@ impl Join {
         for seed in self.seeds.iter_mut().filter(|seed| seed.name() == name) {
             let had_addresses = seed.addresses().next().is_some();
             let was_seed = self.listed_as.is_some() || seed.includes(cx.me());
-            seed.resolved(cx, result);
+            seed.on_resolved(cx, result);
             // Other new addresses don't restart the wait. If DNS returned a few at a time, the wait
             // would never end.
             let has_become_seed = !was_seed && seed.includes(cx.me());

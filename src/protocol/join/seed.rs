@@ -195,7 +195,7 @@ impl Seed {
     pub(super) fn look_up(&mut self, cx: &mut Context) -> bool {
         cx.out.resolve.push(self.name.clone());
         if let Some(pacing) = &mut self.pacing {
-            pacing.requested(cx.now);
+            pacing.on_requested(cx.now);
         }
         let was_answered = self.is_answered;
         self.is_answered = false;
@@ -204,9 +204,9 @@ impl Seed {
 
     /// Handles the result of a lookup. New addresses go to the front of the line. If the lookup
     /// failed, the old addresses are kept.
-    pub(super) fn resolved(&mut self, cx: &mut Context, result: Result<&[SocketAddr], &str>) {
+    pub(super) fn on_resolved(&mut self, cx: &mut Context, result: Result<&[SocketAddr], &str>) {
         if let Some(pacing) = &mut self.pacing {
-            pacing.finished(cx.now);
+            pacing.on_finished(cx.now);
         }
         let mut addrs = match result {
             Ok(addrs) => addrs.to_vec(),
@@ -273,7 +273,7 @@ impl Seed {
         }
     }
 
-    pub(super) fn answered(&mut self, to: SocketAddr, answer: &Answer) {
+    pub(super) fn on_answered(&mut self, to: SocketAddr, answer: &Answer) {
         for address in self.addresses.iter_mut().filter(|address| address.addr == to) {
             address.answer = answer.clone();
             address.echoes = match answer {

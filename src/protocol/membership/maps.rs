@@ -255,7 +255,7 @@ pub(crate) fn apply(
     match applied {
         Applied::Forward => {
             let Some(member) = cx.members.get(owner) else { return applied };
-            cx.departures.map_changed(now, owner, member);
+            cx.departures.on_map_changed(now, owner, member);
             let progress = member.progress();
             let full = member.full_progress();
             if is_recent && full != held && !delta.omits_transient {

@@ -268,13 +268,13 @@ impl Saver {
             Ok(()) => {
                 stats.saves += 1;
                 stats.saved_bytes += bytes;
-                self.succeeded(save, out);
+                self.on_succeeded(save, out);
             }
             Err(error) => {
                 stats.save_errors += 1;
                 let pause = Duration::from_secs(bytes / RETRY_BYTES_PER_SECOND);
                 self.next_check = save.now + pause.max(PERIOD);
-                self.failed(save, explain(&error), out);
+                self.on_failed(save, explain(&error), out);
             }
         }
     }
@@ -360,7 +360,7 @@ impl Saver {
         wall_ms.max((now.as_micros() / 1_000).saturating_add_signed(restored.epoch_ms))
     }
 
-    fn succeeded(&mut self, save: &Save, out: &mut Output) {
+    fn on_succeeded(&mut self, save: &Save, out: &mut Output) {
         self.saved = save.change;
         if save.peers.is_some() {
             self.peers = save.peers.clone();
@@ -373,7 +373,7 @@ impl Saver {
         }
     }
 
-    fn failed(&mut self, save: &Save, problem: String, out: &mut Output) {
+    fn on_failed(&mut self, save: &Save, problem: String, out: &mut Output) {
         let mut was_logged = self.failure.as_ref().is_some_and(|failure| failure.was_logged);
         if self.warnings.allows(save.now, Duration::from_secs(60), if was_logged { 1 } else { 5 }) {
             let path = self.path.display();

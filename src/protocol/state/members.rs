@@ -150,7 +150,7 @@ impl Members {
             awaiting: BTreeSet::new(),
             over_limit: BTreeSet::new(),
         };
-        members.own_changed();
+        members.on_own_changed();
         members
     }
 
@@ -187,14 +187,14 @@ impl Members {
     /// Changes this node's map.
     pub fn change_own<R>(&mut self, change: impl FnOnce(&mut OwnMap) -> R) -> R {
         let result = change(&mut self.own);
-        self.own_changed();
+        self.on_own_changed();
         result
     }
 
     /// Changes this node's status.
     pub fn set_own_status(&mut self, status: Status) {
         self.status = status;
-        self.own_changed();
+        self.on_own_changed();
     }
 
     /// This node's record.
@@ -209,7 +209,7 @@ impl Members {
         }
     }
 
-    fn own_changed(&mut self) {
+    fn on_own_changed(&mut self) {
         let hash = live_hash(self.status.state(), &self.own_record());
         self.fingerprint = self.fingerprint.wrapping_sub(self.own_hash).wrapping_add(hash);
         self.own_hash = hash;

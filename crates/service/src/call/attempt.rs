@@ -477,7 +477,7 @@ impl Attempt {
                     // If the call fails in the end, its error must not say that nothing has run.
                     tried.lost = Some(error.clone());
                 }
-                tried.refused(provider, error);
+                tried.on_refused(provider, error);
             }
             Reply::Dropped(problem) => return Err(ActError::InvalidResult(problem.to_owned())),
             Reply::TooLong(len) => {
@@ -496,10 +496,10 @@ impl Attempt {
                     return Err(lost);
                 }
                 tried.lost = Some(lost);
-                tried.broken(provider, problem);
+                tried.on_broken(provider, problem);
             }
-            Reply::Unreachable(problem) => tried.unreachable(provider, problem),
-            Reply::NotSent(problem) => tried.broken(provider, problem),
+            Reply::Unreachable(problem) => tried.on_unreachable(provider, problem),
+            Reply::NotSent(problem) => tried.on_broken(provider, problem),
             Reply::Reconnect => tried.reconnect(provider),
         }
         Ok(None)
@@ -553,12 +553,12 @@ impl Attempt {
     fn try_here(&self, target: Target, tried: &mut Tried) -> Result<Option<String>, ActError> {
         match self.local_call().start(target).wait() {
             Err(error) if error.should_fail_over() => {
-                tried.refused_here(error);
+                tried.on_refused_here(error);
                 Ok(None)
             }
             // The worker that had the call is gone.
             Err(error) if self.idempotent && error.code() == code::CONNECTION_LOST => {
-                tried.lost_here(error);
+                tried.on_lost_here(error);
                 Ok(None)
             }
             outcome => outcome.map(Some),
@@ -613,19 +613,19 @@ impl Tried {
     }
 
     /// Allows one more local attempt, because there may be other workers.
-    fn lost_here(&mut self, error: ActError) {
+    fn on_lost_here(&mut self, error: ActError) {
         self.reason = "its worker is gone";
         self.is_refused_here = self.lost.is_some();
         self.lost = Some(error);
     }
 
-    fn unreachable(&mut self, provider: &Arc<Provider>, problem: String) {
+    fn on_unreachable(&mut self, provider: &Arc<Provider>, problem: String) {
         self.reason = "it could not connect";
         self.excluded.push(provider.clone());
         self.problems.push((provider.addr.clone(), problem));
     }
 
-    fn broken(&mut self, provider: &Arc<Provider>, problem: String) {
+    fn on_broken(&mut self, provider: &Arc<Provider>, problem: String) {
         self.reason = "the connection broke";
         if provider.is_among(&self.broken) {
             self.excluded.push(provider.clone());
@@ -640,16 +640,16 @@ impl Tried {
         self.reason = "the provider asked for a new connection";
         self.reconnections += 1;
         if self.reconnections > RECONNECTIONS {
-            self.broken(provider, "it keeps asking for a new connection".to_owned());
+            self.on_broken(provider, "it keeps asking for a new connection".to_owned());
         }
     }
 
-    fn refused_here(&mut self, error: ActError) {
+    fn on_refused_here(&mut self, error: ActError) {
         self.is_refused_here = true;
         self.note_refusal(error);
     }
 
-    fn refused(&mut self, provider: &Arc<Provider>, error: ActError) {
+    fn on_refused(&mut self, provider: &Arc<Provider>, error: ActError) {
         self.excluded.push(provider.clone());
         self.note_refusal(error);
     }

@@ -185,7 +185,7 @@ impl Sealer {
         &self.frame[self.sent..]
     }
 
-    pub(crate) fn sent(&mut self, bytes: usize) {
+    pub(crate) fn on_sent(&mut self, bytes: usize) {
         self.sent += bytes;
     }
 
@@ -239,7 +239,7 @@ mod tests {
         while !bytes.is_empty() {
             let taken = sealer.seal(bytes).unwrap();
             frames.extend_from_slice(sealer.rest());
-            sealer.sent(sealer.rest().len());
+            sealer.on_sent(sealer.rest().len());
             bytes = &bytes[taken..];
         }
         sealer.free_long_frame();

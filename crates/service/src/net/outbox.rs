@@ -277,7 +277,7 @@ impl Outbox {
         loop {
             while !sealer.rest().is_empty() {
                 let sent = self.write_some(sealer.rest())?;
-                sealer.sent(sent);
+                sealer.on_sent(sent);
             }
             if *written == bytes.len() {
                 sealer.free_long_frame();

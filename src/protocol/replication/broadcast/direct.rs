@@ -105,7 +105,7 @@ impl Direct {
     }
 
     /// Handles a change in a peer's state. Returns whether the choice may have changed.
-    pub(super) fn state_changed(&mut self, cx: &Context, peer: PeerAddr) -> bool {
+    pub(super) fn on_state_changed(&mut self, cx: &Context, peer: PeerAddr) -> bool {
         let search = match self {
             Direct::OtherZones(ring) => return ring.update(peer, &cx.members),
             Direct::Local(search) => search,

@@ -457,7 +457,7 @@ impl Link {
                 self.queue.add(cx, item);
             }
             let path_state = cx.path_state_mut(self.peer);
-            path_state.timed_out(now, sent.at);
+            path_state.on_timed_out(now, sent.at);
             self.timeouts = path_state.timeouts();
             if self.timeouts > MAX_TIMEOUTS {
                 self.queue = Queue::default();

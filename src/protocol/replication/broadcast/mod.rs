@@ -105,8 +105,8 @@ impl Broadcast {
 
     /// Handles a change in a peer's state. A new neighbor inherits the changes that the old one
     /// didn't ack.
-    pub(crate) fn state_changed(&mut self, cx: &Context, peer: PeerAddr) {
-        let mut has_changed = self.direct.state_changed(cx, peer);
+    pub(crate) fn on_state_changed(&mut self, cx: &Context, peer: PeerAddr) {
+        let mut has_changed = self.direct.on_state_changed(cx, peer);
         for ring in &mut self.rings {
             has_changed |= ring.update(peer, &cx.members);
         }
@@ -440,10 +440,10 @@ impl Broadcast {
     /// Tells the pacers about a rumor with these contents. Only the first rumor of a batch counts.
     fn advance_pacers(&mut self, now: Instant, contents: Due, rng: &mut Rng) {
         if contents.records && now >= self.records.next() {
-            self.records.sent(now, rng.f64());
+            self.records.on_sent(now, rng.f64());
         }
         if contents.maps && now >= self.maps.next() {
-            self.maps.sent(now, rng.f64());
+            self.maps.on_sent(now, rng.f64());
         }
     }
 
@@ -511,14 +511,14 @@ mod tests {
         let cx = &mut Context::with_peers(50);
         let mut broadcast = Broadcast::new(&cx.config, &cx.members, &mut cx.rng);
         for peer in cx.members.alive() {
-            broadcast.state_changed(cx, *peer);
+            broadcast.on_state_changed(cx, *peer);
         }
         let item = Item::Record(cx.me());
         broadcast.add_record(cx, cx.me());
         broadcast.flush(cx, &|_, _| Lag::default());
         let old = broadcast.links[0].peer;
         membership::report(cx, old, MemberState::Failed, None);
-        broadcast.state_changed(cx, old);
+        broadcast.on_state_changed(cx, old);
         assert_eq!(broadcast.links.len(), 4);
         assert!(
             broadcast.links.iter().all(|link| link.peer != old && link.items().eq([item.clone()]))

@@ -37,7 +37,7 @@ impl Pacer {
 
     /// Records that a batch was sent. `jitter`, from 0 to 1, randomizes the gap; without it,
     /// neighbors would send in lockstep and each hop would take a full period.
-    pub(super) fn sent(&mut self, now: Instant, jitter: f64) {
+    pub(super) fn on_sent(&mut self, now: Instant, jitter: f64) {
         let idle_periods = (now - self.next).div_duration_f64(self.period) as u32;
         self.step = (self.step + 1).saturating_sub(idle_periods).min(STEPS);
         let longest_gap = self.period.mul_f64(0.75 + jitter / 2.0);
@@ -70,7 +70,7 @@ mod tests {
         for _ in 0..2 {
             now = now + Duration::from_secs(2);
             let gaps = [(); 10].map(|()| {
-                pacer.sent(now, 0.5);
+                pacer.on_sent(now, 0.5);
                 (pacer.next() - std::mem::replace(&mut now, pacer.next())).as_millis()
             });
             assert_eq!(gaps, [1, 2, 4, 8, 16, 32, 64, 128, 128, 128]);

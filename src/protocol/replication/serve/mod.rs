@@ -198,7 +198,7 @@ impl Server {
     }
 
     /// Answers the requests that were waiting for one of this owner's values.
-    pub(crate) fn value_arrived(&mut self, cx: &mut Context, owner: PeerAddr) {
+    pub(crate) fn on_value_arrived(&mut self, cx: &mut Context, owner: PeerAddr) {
         for request in std::mem::take(&mut self.waiting) {
             let has_arrived = match &request.wanted {
                 Wanted::Value(wanted) => {

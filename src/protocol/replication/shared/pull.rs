@@ -284,7 +284,7 @@ impl Pull {
     }
 
     pub(super) fn handle_queued(&mut self, cx: &mut Context, id: u32) {
-        self.requests.queued(cx, id);
+        self.requests.on_queued(cx, id);
     }
 
     /// Takes the token from a refusal, so that the request can be repeated.
@@ -320,7 +320,7 @@ impl Pull {
         let begin = || Partial { id, assembly: Assembly::new(id.size), arrived: cx.now };
         let partial = self.partial.get_or_insert_with(begin);
         let is_useful = partial.id == id && partial.assembly.put(piece.offset, piece.bytes);
-        self.requests.arrived(cx, &piece.fragment, sender.size, is_useful);
+        self.requests.on_arrived(cx, &piece.fragment, sender.size, is_useful);
         let Some(mut whole) = self.partial.take_if(|it| it.assembly.is_complete()) else {
             return Ok(());
         };
@@ -379,7 +379,7 @@ impl Pull {
     /// Handles an answer that shows nothing but that the peer is there.
     fn ask_again(&mut self, cx: &mut Context, id: u32) {
         self.server.is_validated = true;
-        self.requests.rejected(cx, id);
+        self.requests.on_rejected(cx, id);
         self.requests.end_answer(cx.now);
     }
 

@@ -432,7 +432,7 @@ mod tests {
         // The next server is chosen at random, but must never be the same one.
         for _ in 0..20 {
             let (id, _) = transfer.requests.begin(cx, owner, 1);
-            transfer.requests.queued(cx, id);
+            transfer.requests.on_queued(cx, id);
             let ended = transfer.requests.end(cx);
             let next = servers::next(cx, &mut transfer, ended, None, None);
             assert_eq!(next.map(|path| path.peer()), Some(other));

@@ -215,7 +215,7 @@ impl Transfers {
         let fragment = &message.fragment;
         let index = self.find(fragment.id)?;
         if fragment.end == End::Queued {
-            self.running[index].requests.queued(cx, fragment.id);
+            self.running[index].requests.on_queued(cx, fragment.id);
             self.running[index].referral = message.referral;
             self.note_lateness(cx, index);
             self.running[index].note_offer(cx);
@@ -225,7 +225,7 @@ impl Transfers {
         let Transfer { target, server, requests, .. } = &mut self.running[index];
         let Target::Entries(entries) = target else { return Err(Refusal::Unsolicited) };
         let is_useful = entries.put_all(cx, server, message.deltas(sender.generation), cx.now);
-        requests.arrived(cx, fragment, sender.size, is_useful);
+        requests.on_arrived(cx, fragment, sender.size, is_useful);
         Ok(())
     }
 
@@ -242,9 +242,9 @@ impl Transfers {
             let source = transfer.owner().and_then(|owner| self.values.get(&owner));
             if source.is_none_or(|missing| missing.source.to != transfer.server.to) {
                 // Even a promise is no good, because that member may be waiting for this node.
-                transfer.requests.rejected(cx, fragment.id);
+                transfer.requests.on_rejected(cx, fragment.id);
             } else {
-                transfer.requests.refused(cx, fragment);
+                transfer.requests.on_refused(cx, fragment);
             }
             return Ok(());
         }
@@ -255,7 +255,7 @@ impl Transfers {
             Target::Entries(entries) => entries.put_piece(cx, server, piece, sender.generation)?,
             Target::Value(value) => value.put(cx.now, &cx.config.limits, piece),
         };
-        requests.arrived(cx, fragment, sender.size, is_useful);
+        requests.on_arrived(cx, fragment, sender.size, is_useful);
         Ok(())
     }
 
@@ -268,7 +268,7 @@ impl Transfers {
     ) -> Result<(), Refusal> {
         let index = self.find(id)?;
         let mut transfer = self.running.remove(index);
-        transfer.requests.rejected(cx, id);
+        transfer.requests.on_rejected(cx, id);
         transfer.requests.cancel_server_of(id);
         self.go_on(cx, transfer, Some(cx.source(sender)));
         Ok(())
@@ -703,7 +703,7 @@ mod tests {
         let path_state = cx.path_state_mut(owner);
         path_state.requested = path_state.room();
         while !path_state.is_silent() {
-            path_state.timed_out(Instant::ZERO, Instant::ZERO);
+            path_state.on_timed_out(Instant::ZERO, Instant::ZERO);
         }
         let mut transfers = Transfers::default();
         let entries = EntriesTransfer::new(vec![(owner, 5)], Scope::All, true);
@@ -753,7 +753,7 @@ mod tests {
         let (id, _) = transfers.running[0].requests.begin(cx, owner, free);
         assert!(!transfers.may_begin(&cx.config.limits, Share::Values));
         let promise = Fragment { id, sequence: 0, end: End::No };
-        transfers.running[0].requests.refused(cx, &promise);
+        transfers.running[0].requests.on_refused(cx, &promise);
         assert!(transfers.may_begin(&cx.config.limits, Share::Values));
     }
 

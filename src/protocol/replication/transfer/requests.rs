@@ -239,7 +239,7 @@ impl Requests {
     }
 
     /// Notes that the server does not have the value. It may promise to send it later.
-    pub(super) fn refused(&mut self, cx: &mut Context, fragment: &Fragment) {
+    pub(super) fn on_refused(&mut self, cx: &mut Context, fragment: &Fragment) {
         self.measure(cx, fragment.id);
         if let Some(pending) = self.awaiting_data(fragment.id)
             && !self.answer.is_refused
@@ -253,7 +253,7 @@ impl Requests {
     }
 
     /// Notes that a request won't be answered, although the server is there.
-    pub(crate) fn rejected(&mut self, cx: &mut Context, id: u32) {
+    pub(crate) fn on_rejected(&mut self, cx: &mut Context, id: u32) {
         self.measure(cx, id);
         if self.is_last_request(id) {
             self.answer.is_refused = true;
@@ -262,7 +262,7 @@ impl Requests {
     }
 
     /// Notes that the server has queued a request.
-    pub(crate) fn queued(&mut self, cx: &mut Context, id: u32) {
+    pub(crate) fn on_queued(&mut self, cx: &mut Context, id: u32) {
         self.measure(cx, id);
         if let Some(pending) = self.awaiting_data(id)
             && !self.answer.is_queued
@@ -274,7 +274,7 @@ impl Requests {
     }
 
     /// Records one datagram of an answer. Set `is_useful` if it contained anything new.
-    pub(crate) fn arrived(
+    pub(crate) fn on_arrived(
         &mut self,
         cx: &mut Context,
         fragment: &Fragment,
@@ -389,12 +389,12 @@ impl Requests {
         let path_state = cx.path_state_mut(pending.server);
         if let Some(delays) = self.answer.delays {
             path_state.answered_in_time(now);
-            path_state.answered(now, &self.delivery(pending, path_state.delivered, delays));
+            path_state.on_answered(now, &self.delivery(pending, path_state.delivered, delays));
             if path_state.is_congested(now) && self.answer.count > 1 {
                 cx.downlink_full_until = now + path_state.congestion_cycle();
             }
         } else if self.outcome() == Outcome::Silent && self.deadline <= now {
-            path_state.timed_out(now, pending.sent);
+            path_state.on_timed_out(now, pending.sent);
         }
     }
 
@@ -541,7 +541,7 @@ mod tests {
         for sequence in lost..limit.datagrams {
             cx.now = cx.now + Duration::from_millis(gap_ms);
             let end = if sequence + 1 == limit.datagrams { End::LimitReached } else { End::No };
-            requests.arrived(cx, &Fragment { id, sequence, end }, limit.size.into(), true);
+            requests.on_arrived(cx, &Fragment { id, sequence, end }, limit.size.into(), true);
         }
         assert!(!requests.end(cx).is_last_attempt());
         limit
@@ -579,7 +579,7 @@ mod tests {
         let requests = &mut Requests::default();
         let (id, _) = requests.begin(cx, cx.me(), 10);
         assert_eq!(Requests::room(cx, cx.me()), 0);
-        requests.rejected(cx, id);
+        requests.on_rejected(cx, id);
         assert_eq!(Requests::room(cx, cx.me()), 10);
         assert!(!requests.has_timed_out());
     }
