@@ -536,7 +536,9 @@ class Member {
     const action = this.#router.find(pattern, true)
     if (!action || action === this.#elsewhere) return undefined
     // The router may return a more general action, if it has met the other keys in other patterns.
-    return Object.keys(pattern).every((key) => key in action.raw) ? action : undefined
+    // An object or a function is a validation rule, which plays no part in routing.
+    const isRouted = (key) => !['undefined', 'object', 'function'].includes(typeof action.raw[key])
+    return Object.keys(pattern).every(isRouted) ? action : undefined
   }
 
   #isOwn(action) {

@@ -202,6 +202,18 @@ test('a general local action hides none of the remote patterns that share a cmd'
     await until(`${pattern} is known`, async () => (await client.act(pattern)).at === 'there')
 })
 
+test("a local action's validation rule hides no remote pattern with that key", async () => {
+  const there = () => ({ at: 'there' })
+  const actions = { 'role:a,cmd:get': there, 'role:b,cmd:get': there }
+  const server = await member({ pin: 'cmd:get' }, actions)
+  const client = seneca()
+  for (const role of ['a', 'b'])
+    client.add({ role, cmd: String }, (_, respond) => respond(null, { at: 'here' }))
+  await Gossip(client).start({ seeds: [server.addr], args: FAST, wait: 0 })
+  for (const pattern of Object.keys(actions))
+    await until(`${pattern} is known`, async () => (await act(client, pattern)).at === 'there')
+})
+
 test("the application's catch-all action stays, and hides no remote action", async () => {
   const server = await member({ pin: 'role:api' }, { 'role:api': () => ({ at: 'there' }) })
   const client = seneca()
