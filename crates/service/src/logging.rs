@@ -30,7 +30,7 @@ macro_rules! log_limited {
         }
     }};
     ($($rest:tt)+) => {
-        $crate::log_limited!(target: $crate::logging::CALLS_LOG_TARGET, $($rest)+)
+        log_limited!(target: $crate::logging::CALLS_LOG_TARGET, $($rest)+)
     };
 }
 
