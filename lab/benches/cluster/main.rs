@@ -235,8 +235,8 @@ fn detect(runner: &mut Runner) {
     let table = Table::new(&[MEDIAN, WORST, FALSE_FAILURES]);
     let line = "detect --nodes 50 --interval-ms 1000 --seconds 150 --samples";
     // Detection depends on timers and not on the wire format, so one of these long runs is enough.
-    table.row("chitchat", &runner.run("chitchat", line, 7));
-    table.row("Grapevine", &runner.grapevine(line, 7));
+    table.row("chitchat", &runner.run("chitchat", line, 20));
+    table.row("Grapevine", &runner.grapevine(line, 20));
 }
 
 fn sustained(runner: &mut Runner) {

@@ -206,8 +206,12 @@ pub fn detect(settings: &Settings, mut cluster: impl Cluster) -> Outcome<Value> 
     start_all(settings, &mut cluster)?;
     sleep(Duration::from_secs(settings.seconds));
     let mut times = Vec::new();
-    for _ in 0..settings.samples {
-        sleep(settings.interval().mul_f64(f64::from(ROUNDS_BEFORE_STOP) + fastrand::f64()));
+    let origin = Instant::now();
+    for sample in 0..settings.samples {
+        // The result depends on the time since the last heartbeat, so cover an interval evenly.
+        let elapsed = origin.elapsed().div_duration_f64(settings.interval());
+        let phase = (sample as f64 / settings.samples as f64 - elapsed).rem_euclid(1.0);
+        sleep(settings.interval().mul_f64(f64::from(ROUNDS_BEFORE_STOP) + phase));
         let start = Instant::now();
         // Do not stop the seed.
         let stopped = cluster.stop(fastrand::usize(1..settings.nodes))?;
