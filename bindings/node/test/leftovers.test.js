@@ -94,7 +94,7 @@ test('a write that has timed out is restored, and so is a deletion', async (t) =
     assert.rejects(node.set('role', 'new'), { code: 'no_agent' }),
     node.announce('deleted', 1),
     assert.rejects(node.delete('deleted'), { code: 'no_agent' }),
-    // The request's own timers run out after those of the outage.
+    // The requests fail when the outage is noticed, so also wait for their own timeouts.
     sleep(3700),
   ])
   thaw()
