@@ -115,17 +115,27 @@ def test_wait_for_an_action_ends_with_the_node(other):
 
 
 @pytest.mark.parametrize(
-    "run", ["work()", "worker.start()", "ThreadPoolExecutor().submit(worker.start).result()"]
+    "run",
+    [
+        "work()",
+        "worker.start()",
+        "ThreadPoolExecutor().submit(worker.start).result()",
+        "get_context('fork').Process(target=lambda: Thread(target=work_late).start()).start()",
+    ],
 )
 def test_normal_exit_leaves(program, other, run):
     source = f"""
     import grapevine, sys
     from concurrent.futures import ThreadPoolExecutor
     from multiprocessing import get_context
+    from threading import Thread, main_thread
     def work():
         node = grapevine.Node(seed=sys.argv[1])
         node.wait_joined()
         print(node.addr)
+    def work_late():
+        main_thread().join()
+        work()
     worker = get_context("fork").Process(target=work)
     {run}
     """

@@ -45,8 +45,6 @@ Opened = TypeVar("Opened", bound=Waitable)
 
 # A node runs until it is closed, like a thread, even if nothing refers to it.
 _open: set[Node] = set()
-# The `multiprocessing` worker that has arranged to leave at its exit.
-_worker: int | None = None
 
 
 class Node:
@@ -79,12 +77,9 @@ class Node:
         self._order = Order()
         self._opened: weakref.WeakSet[Waitable] = weakref.WeakSet()
         _open.add(self)
-        _leave_at_exit_of_worker()
 
     def _keep(self, opened: Opened) -> Opened:
         self._opened.add(opened)
-        # A worker may have inherited this node.
-        _leave_at_exit_of_worker()
         return opened
 
     def _read(
@@ -697,22 +692,22 @@ def _let_threads_end_quietly() -> None:
 
 
 def _leave_at_exit_of_worker() -> None:
-    """A `multiprocessing` worker may exit without running `atexit` handlers."""
-    global _worker
-    process = sys.modules.get("multiprocessing")
-    if process and process.parent_process() and _worker != os.getpid():
-        _worker = os.getpid()
-        # Its finalizers run too early: before it prints its exception and waits for its threads.
-        if wait_for_threads := getattr(threading, "_shutdown", None):
-            setattr(threading, "_shutdown", lambda: _leave_after(wait_for_threads))
+    """A `multiprocessing` worker may exit without running `atexit` handlers.
 
-
-def _leave_after(wait_for_threads: Callable[[], None]) -> None:
+    Its finalizers run too early: before it prints its exception and waits for its threads.
+    """
     try:
         # This fails in a worker that was forked from a thread pool.
-        wait_for_threads()
+        _wait_for_threads()
     finally:
-        _leave_all()
+        process = sys.modules.get("multiprocessing")
+        if process and process.parent_process():
+            _leave_all()
+
+
+# This can't wait for the first node, because a thread may create that during the wait.
+_wait_for_threads: Callable[[], None] = getattr(threading, "_shutdown", lambda: None)
+setattr(threading, "_shutdown", _leave_at_exit_of_worker)
 
 
 def _in_child() -> None:
