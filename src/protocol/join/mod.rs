@@ -335,7 +335,7 @@ impl Joiner {
             let has_cluster =
                 peer_has_joined || has_waited && (are_all_newcomers || cx.has_joined());
             // Any other peer may be from this node's own side, and know little of the seeds' cluster.
-            if has_cluster && join.live_seeds(&cx.members).any(|seed| seed == peer) {
+            if has_cluster && join.decisive_seeds(cx.now, &cx.members).contains(&peer) {
                 join.agree(cx, peer, heartbeat);
             }
         }

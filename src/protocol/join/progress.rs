@@ -27,6 +27,8 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 /// How many of a seed's addresses the first attempt contacts. This doubles with each attempt.
 const FIRST_FAN_OUT: usize = 3;
 const MAX_FAN_OUT: usize = 48;
+/// How long a node that already knows one of the seeds waits for the others: four attempts.
+const OTHER_SIDE_TIMEOUT: Duration = FIRST_BACKOFF.saturating_mul(10);
 /// The factor by which a node extends its wait when silence proves little.
 const LONG_TIMEOUT_FACTOR: u32 = 10;
 /// The longest time between two debug lines about what a join is waiting for.
@@ -51,10 +53,11 @@ pub(super) struct Join {
     /// The address at which a seed has led to this node. It stays set, because DNS may leave out a
     /// different address each time.
     listed_as: Option<PeerAddr>,
-    /// A member that has answered at a seed's address, but advertises another one.
-    indirect_seed: Option<PeerAddr>,
-    /// Whether this node had no peers when the join began. Everyone that it finds was there first.
-    is_newcomer: bool,
+    /// The seed whose heartbeat the last attempt has asked for. By the time that arrives, DNS or a
+    /// load balancer may lead to another member.
+    probed_seed: Option<PeerAddr>,
+    /// The peers that were alive when the join began.
+    own_side: Vec<PeerAddr>,
     /// Whether this node has taken a higher generation, so that another member keeps its name.
     has_yielded: bool,
 }
@@ -97,8 +100,8 @@ impl Join {
             fan_out: FIRST_FAN_OUT,
             waiting_since: now,
             listed_as: None,
-            indirect_seed: None,
-            is_newcomer: members.alive().is_empty(),
+            probed_seed: None,
+            own_side: members.alive().to_vec(),
             has_yielded: false,
         }
     }
@@ -271,7 +274,8 @@ impl Join {
         }
         let fan_out = self.fan_out;
         self.fan_out = (fan_out * 2).min(MAX_FAN_OUT);
-        self.keep_indirect_seed(cx);
+        // This comes first, because contacting an address again discards its last answer.
+        self.probed_seed = cx.rng.choice(self.decisive_seeds(cx.now, &cx.members));
         for seed in &mut self.seeds {
             seed.contact(cx, contacts, fan_out, Members::is_alive);
             if seed.needs_lookup(cx.now, REUSE_WHILE_NEEDED) {
@@ -279,8 +283,7 @@ impl Join {
             }
         }
         // A probe is answered with a heartbeat, which contains the fingerprint.
-        let live_seeds: Vec<PeerAddr> = self.live_seeds(&cx.members).collect();
-        if let Some(seed) = cx.rng.choice(live_seeds)
+        if let Some(seed) = self.probed_seed
             && Some(seed) != random_peer
         {
             cx.send_probe(seed);
@@ -291,14 +294,25 @@ impl Join {
         fan_out
     }
 
-    /// Contacting an address again discards its last answer, but the join still has to probe the
-    /// member that gave it, and recognize that member's heartbeat.
-    fn keep_indirect_seed(&mut self, cx: &mut Context) {
-        let mut indirect: Vec<PeerAddr> = self.live_seeds(&cx.members).collect();
-        for addr in self.seeds.iter().flat_map(Seed::addresses) {
-            indirect.retain(|peer| *peer != addr);
+    /// The seeds whose heartbeats can end a requested search.
+    ///
+    /// A seed on this node's own side says nothing about the cluster of the other seeds, so it only
+    /// counts if none of those has answered in time.
+    pub(super) fn decisive_seeds(&self, now: Instant, members: &Members) -> Vec<PeerAddr> {
+        let mut seeds: Vec<PeerAddr> = self.live_seeds(members).collect();
+        seeds.extend(self.probed_seed.filter(|seed| members.is_alive(*seed)));
+        let is_new = |seed: &PeerAddr| !self.own_side.contains(seed);
+        if seeds.iter().any(is_new) || self.may_find_other_side(now, members.me()) {
+            seeds.retain(is_new);
         }
-        self.indirect_seed = cx.rng.choice(indirect);
+        seeds
+    }
+
+    fn may_find_other_side(&self, now: Instant, me: PeerAddr) -> bool {
+        self.seeds.iter().any(|seed| {
+            let wait = if seed.is_untried(me) { self.timeout() } else { OTHER_SIDE_TIMEOUT };
+            now < self.waiting_since + wait && !seed.leads_only_to(me, &self.own_side)
+        })
     }
 
     /// Logs what the join is waiting for, each time that its length has doubled.
@@ -345,8 +359,7 @@ impl Join {
         &'a self,
         members: &'a Members,
     ) -> impl Iterator<Item = PeerAddr> + 'a {
-        let seeds = self.seeds.iter().flat_map(Seed::members).chain(self.indirect_seed);
-        seeds.filter(|peer| members.is_alive(*peer))
+        self.seeds.iter().flat_map(Seed::members).filter(|peer| members.is_alive(*peer))
     }
 
     /// Notes that this node agrees with a peer on the members, and fetches any entries that the
@@ -387,7 +400,8 @@ impl Join {
         // A newcomer yields its name once when it first sees the conflict, before peers hand the
         // name over, and once more at the end. Any more often, and two newcomers would keep
         // outbidding each other.
-        let may_yield = self.is_newcomer && (!self.has_yielded || self.is_done());
+        let is_newcomer = self.own_side.is_empty();
+        let may_yield = is_newcomer && (!self.has_yielded || self.is_done());
         if may_yield && membership::yield_name(cx) {
             self.has_yielded = true;
         }

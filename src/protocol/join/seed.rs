@@ -172,6 +172,15 @@ impl Seed {
         })
     }
 
+    /// Whether the seed has addresses, and all are known to lead to this node or to `peers`.
+    pub(super) fn leads_only_to(&self, me: PeerAddr, peers: &[PeerAddr]) -> bool {
+        let is_known = |address: &Address| match address.answer {
+            Answer::Member(peer) => peers.contains(&peer),
+            _ => address.is_own(me) || peers.contains(&address.addr.into()),
+        };
+        !self.addresses.is_empty() && self.addresses.iter().all(is_known)
+    }
+
     /// Whether the seed hasn't had a chance to answer yet.
     pub(super) fn is_untried(&self, me: PeerAddr) -> bool {
         let is_untried =

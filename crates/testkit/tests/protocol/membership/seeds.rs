@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 
 use grapevine::internals::{Core, Engine, Instant, Intruder, Outbox, Output, START_MS};
+use grapevine::sim::DnsFaults;
 use grapevine::{Config, MemberState, PeerAddr, Refusal};
-use grapevine_testkit::nodes::{addr, at, cluster};
+use grapevine_testkit::nodes::{addr, at, cluster, is_whole, round_trip, start_all};
 use grapevine_testkit::{Net, checked_sim, config, ms, secs, unchecked_sim, with};
 use log::Level;
 
@@ -241,6 +242,59 @@ fn join_completes_through_an_address_that_no_member_advertises() {
             nodes.push(node);
         }
     }
+}
+
+#[test]
+fn cluster_behind_a_load_balancer_restarts_from_empty_tables() {
+    let sim = unchecked_sim(1);
+    let builder =
+        |number| at(number).cluster("shop").seed(addr(200)).data_dir(format!("/{number}"));
+    for targets in [1, 3] {
+        sim.engine().intrude(addr(200), Forwarder((0..targets).map(addr).collect()));
+        let mut nodes = Vec::new();
+        for number in 0..3 {
+            nodes.push(sim.start(builder(number)).unwrap());
+            sim.run_for(ms(137));
+        }
+        sim.run_for(secs(20));
+        assert!(is_whole(&nodes), "{targets} targets");
+        sim.engine().expel(addr(200));
+    }
+}
+
+#[test]
+fn join_completes_although_each_lookup_returns_another_member() {
+    let sim = checked_sim(1);
+    let mut nodes = cluster(&sim, 30);
+    sim.set_faults(round_trip(ms(4)));
+    sim.set_hostname("members", (0..30).map(|number| addr(number).ip()));
+    sim.set_dns_faults(DnsFaults::NONE.with_max_addresses(1).with_delay(ms(1)));
+    for number in 50..55 {
+        let node = sim.start(at(number)).unwrap();
+        node.join(["members"], secs(1)).unwrap();
+        nodes.push(node);
+    }
+}
+
+#[test]
+fn join_merges_clusters_although_it_also_names_a_peer() {
+    for lookup in [ms(5), secs(2)] {
+        let sim = unchecked_sim(1);
+        let ours = start_all(&sim, 3, |number| at(number).seed(addr(0)));
+        let _theirs = start_all(&sim, 3, |number| at(10 + number).seed(addr(10)).initial("k", &1));
+        sim.set_hostname("theirs", [addr(10).ip()]);
+        sim.set_dns_faults(DnsFaults::NONE.with_delay(lookup));
+        ours[0].join([addr(1).to_string(), "theirs".to_owned()], secs(10)).unwrap();
+        assert_eq!(ours[0].find("k").len(), 3);
+    }
+}
+
+#[test]
+fn repeated_join_waits_only_briefly_for_a_dead_seed() {
+    let sim = checked_sim(1);
+    let nodes = cluster(&sim, 3);
+    nodes[0].join([0, 1, 2].map(addr), ms(40)).unwrap();
+    nodes[0].join([0, 1, 9].map(addr), secs(1)).unwrap();
 }
 
 #[test]
