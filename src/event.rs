@@ -339,8 +339,8 @@ impl EventFilter {
     /// replayed when it comes back.
     ///
     /// A replay can be ahead of the events that are still queued, so you may receive an update
-    /// twice, or an older one after it. Your copy is correct again once you have read those events.
-    /// If a value must never go back, use [`Node::watch`](crate::node::Node::watch).
+    /// twice. Older updates of that key are skipped, so its value never goes back. Deletions and
+    /// expiries are never skipped, so one may come between the update and its repetition.
     #[must_use]
     pub fn with_current_state(mut self) -> Self {
         self.wants_current_state = true;

@@ -1,5 +1,6 @@
 //! Subscribing to a node's events.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::event::{Event, EventFilter, EventKind};
@@ -9,6 +10,7 @@ use crate::node::entry::MemberSnapshot;
 use crate::node::{Entry, Node};
 use crate::runtime::subscription::{State, Subscription};
 use crate::sync::Mutex;
+use crate::value::Key;
 
 impl Node {
     /// Subscribes to future events that match `filter`.
@@ -42,20 +44,79 @@ impl Node {
         let mut events = backend.subscribe(filter.clone().and(EventKind::PeerAlive));
         let first = whole_state(backend, &filter);
         let backend = Arc::downgrade(backend);
-        let read = move |event: &Event| match (event, backend.upgrade()) {
-            (Event::Missed { .. }, Some(backend)) => {
-                let is_ready = backend.read(|core, _| core.has_joined(None));
-                let mut state = whole_state(&backend, &filter);
-                state.extend(Some(Event::Ready).filter(|it| is_ready && filter.selects(it)));
-                (true, state)
-            }
-            (Event::PeerAlive { peer, .. }, Some(backend)) => {
-                (filter.selects(event), state_of(&backend, *peer, &filter))
-            }
-            _ => (true, Vec::new()),
+        let queued = events.queue_gauge();
+        let replays = Mutex::new(Replays::default());
+        replays.lock().add(&first, queued());
+        let read = move |event: &Event| {
+            let is_outdated = replays.lock().pass(event);
+            let (is_wanted, state) = match (event, backend.upgrade()) {
+                (Event::Missed { .. }, Some(backend)) => {
+                    let is_ready = backend.read(|core, _| core.has_joined(None));
+                    let mut state = whole_state(&backend, &filter);
+                    state.extend(Some(Event::Ready).filter(|it| is_ready && filter.selects(it)));
+                    (true, state)
+                }
+                (Event::PeerAlive { peer, .. }, Some(backend)) => {
+                    (filter.selects(event), state_of(&backend, *peer, &filter))
+                }
+                _ => return (!is_outdated, Vec::new()),
+            };
+            replays.lock().add(&state, queued());
+            (is_wanted, state)
         };
         events.state = Some(State { events: Mutex::new(first.into()), read: Box::new(read) });
         events
+    }
+}
+
+/// The replays that the queue has yet to catch up with. The state is read when the subscriber gets
+/// to it, so it can be newer than the events that are queued at that time.
+#[derive(Default)]
+struct Replays(Vec<Replay>);
+
+/// The entries of one member that were replayed.
+struct Replay {
+    peer: PeerAddr,
+    generation: u64,
+    versions: BTreeMap<Key, u64>,
+    /// How many of the queued events may be older.
+    ahead_by: usize,
+}
+
+impl Replays {
+    fn add(&mut self, state: &[Event], ahead_by: usize) {
+        if ahead_by == 0 {
+            return;
+        }
+        let mut by_peer = BTreeMap::new();
+        for event in state {
+            if let Event::Update { peer, generation, ref key, version, .. } = *event {
+                let new = || Replay { peer, generation, versions: BTreeMap::new(), ahead_by };
+                by_peer.entry(peer).or_insert_with(new).versions.insert(key.clone(), version);
+            }
+        }
+        self.0.extend(by_peer.into_values());
+    }
+
+    /// Counts an event from the queue, and returns whether a newer value has been replayed.
+    fn pass(&mut self, event: &Event) -> bool {
+        if matches!(event, Event::Missed { .. }) {
+            self.0.clear();
+        }
+        let is_outdated = self.0.iter().any(|replay| replay.supersedes(event));
+        self.0.retain_mut(|replay| {
+            replay.ahead_by -= 1;
+            replay.ahead_by > 0
+        });
+        is_outdated
+    }
+}
+
+impl Replay {
+    fn supersedes(&self, event: &Event) -> bool {
+        let Event::Update { peer, generation, key, version, .. } = event else { return false };
+        let is_newer = |replayed: &u64| (self.generation, *replayed) > (*generation, *version);
+        *peer == self.peer && self.versions.get(key).is_some_and(is_newer)
     }
 }
 

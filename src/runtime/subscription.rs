@@ -507,6 +507,12 @@ impl<E: Published> Subscription<E> {
         self.receiver.len()
     }
 
+    /// Like [`Subscription::queued`], for a [`State`], which can't borrow its subscription.
+    pub(crate) fn queue_gauge(&self) -> impl Fn() -> usize + use<E> {
+        let receiver = self.receiver.clone();
+        move || receiver.len()
+    }
+
     /// Takes the events that are in the buffer now, for a reader that is about to unsubscribe. Not
     /// public API.
     #[doc(hidden)]

@@ -87,3 +87,25 @@ fn outlive_cluster(sim: &Sim, contact: u8, end: fn(&Node)) -> Node {
     sim.run_for(secs(20));
     guest
 }
+
+#[test]
+fn no_older_update_follows_a_replay_of_the_state() {
+    let sim = Sim::new(1);
+    let reader = sim.start(at(0)).unwrap();
+    let events = reader.subscribe(EventFilter::all().with_current_state());
+    let owner = sim.start(at(1).seed(addr(0)).initial("k", &0)).unwrap();
+    sim.run_for(secs(10));
+    let read_after_writing = |values: [u8; 3]| -> Vec<u8> {
+        for value in values {
+            owner.set("k", &value).unwrap();
+            sim.run_for(secs(1));
+        }
+        let value_of = |event| match event {
+            Event::Update { value, .. } => value.decode().ok(),
+            _ => None,
+        };
+        events.try_iter().filter_map(value_of).collect()
+    };
+    assert_eq!(read_after_writing([1, 2, 3]), [0, 3, 3]);
+    assert_eq!(read_after_writing([4, 5, 6]), [4, 5, 6]);
+}
