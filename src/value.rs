@@ -94,6 +94,9 @@ impl Value {
     /// A `Vec<u8>` accepts both bytes and a string, so it can read any file that was stored with
     /// the CLI's `--raw` option. Map keys convert between integers and strings, as in `serde_json`.
     ///
+    /// A `[u8; N]` inside another type takes the first `N` bytes of longer binary data. Use a
+    /// `Vec<u8>` there if you need to check the length.
+    ///
     /// # Errors
     /// Returns [`Error::Decode`] if the value isn't a valid `T`, or isn't valid MessagePack.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Error> {
