@@ -229,7 +229,8 @@ impl Map {
         self.len() == 0
     }
 
-    /// The size in bytes: key + value + [`Entry::OVERHEAD`] for each entry.
+    /// The size in bytes: key + value + [`Entry::OVERHEAD`] for each entry. Of an awaited entry and
+    /// the value that it replaces, only the larger counts, because the map never holds both values.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -264,6 +265,7 @@ impl Map {
     /// [`Map::get`].
     pub(crate) fn size_with(&self, key: &str, held: Option<&Entry>, value_bytes: usize) -> MapSize {
         let mut size = self.size();
+        size.bytes += self.overlap(key);
         size.add_entry(key.len() + value_bytes + Entry::OVERHEAD);
         if let Some(held) = held {
             size.remove_entry(held.bytes(key));
@@ -293,6 +295,12 @@ impl Map {
 
     fn size(&self) -> MapSize {
         MapSize { keys: self.len(), bytes: self.bytes }
+    }
+
+    /// The bytes that an awaited entry will take over from the value that it replaces.
+    fn overlap(&self, key: &str) -> usize {
+        let Some(awaited) = self.awaits(key) else { return 0 };
+        self.get(key).map_or(0, |old| old.bytes(key).min(awaited.entry.bytes(key)))
     }
 
     /// Inserts an entry, and returns the entry it replaces.
@@ -328,6 +336,7 @@ impl Map {
         self.by_version.insert(entry.version, key.clone());
         self.sum = self.sum.wrapping_add(entry.hash(key));
         self.awaited.insert(key, Awaited { entry, after });
+        self.bytes -= self.overlap(key);
     }
 
     /// Replaces an awaited key's old value with a newer value that still isn't the latest.
@@ -341,6 +350,7 @@ impl Map {
 
     /// Removes a key, and returns its entry. An awaited entry is removed but not returned.
     pub(crate) fn remove(&mut self, key: &str) -> Option<Entry> {
+        self.bytes += self.overlap(key);
         if let Some((key, Awaited { entry, .. })) = self.awaited.remove(key) {
             self.bytes -= entry.bytes(&key);
             self.by_version.remove(&entry.version);
@@ -356,9 +366,11 @@ impl Map {
         self.bytes += entry.bytes(key);
         self.index(key, &entry);
         self.entries.insert(key.clone(), entry);
+        self.bytes -= self.overlap(key);
     }
 
     fn take(&mut self, key: &str) -> Option<Entry> {
+        self.bytes += self.overlap(key);
         let (key, entry) = self.entries.remove(key)?;
         self.unindex(&key, &entry);
         self.bytes -= entry.bytes(&key);
@@ -434,9 +446,10 @@ impl Map {
     }
 
     fn drop_awaited(&mut self) {
-        for (key, Awaited { entry, .. }) in std::mem::take(&mut self.awaited).iter() {
-            self.bytes -= entry.bytes(key);
+        for (key, Awaited { entry, .. }) in self.awaited.iter() {
+            self.bytes -= entry.bytes(key) - self.overlap(key);
         }
+        self.awaited = AwaitedValues::EMPTY;
         self.replaced_later = 0;
     }
 
@@ -604,7 +617,9 @@ mod tests {
             assert_eq!(self.awaited.by_age(ValueKind::Permanent, 0).count(), self.awaited.len());
 
             let all = self.entries.iter().chain(self.awaited());
-            assert_eq!(self.bytes, all.map(|(key, entry)| entry.bytes(key)).sum::<usize>());
+            let bytes: usize = all.map(|(key, entry)| entry.bytes(key)).sum();
+            let overlap: usize = self.awaited().map(|(key, _)| self.overlap(key)).sum();
+            assert_eq!(self.bytes, bytes - overlap);
             let by_version =
                 confirmed().chain(self.awaited()).map(|(key, entry)| (entry.version, key.clone()));
             assert!(self.by_version.iter().eq(&by_version.collect::<BTreeMap<_, _>>()));

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use grapevine::internals::{
-    Content, Core, Entry, Instant, Message, Output, Peer, START_MS, Span, Status,
+    Content, Core, Entry, Instant, Map, Message, Output, Peer, START_MS, Span, Status,
 };
 use grapevine::{Config, EventKind, Key, MemberState, PeerAddr};
 
@@ -213,11 +213,20 @@ pub fn of_the_state(node: &Core, now: Instant) {
     assert_eq!(members.fingerprint(), members.sum(Span::ALL), "the fingerprint is out of step");
 }
 
+/// Recounts [`Map::bytes`]: each key counts once, with the larger of its held and awaited values.
+pub fn bytes_of(map: &Map) -> usize {
+    let mut largest = std::collections::BTreeMap::new();
+    for (key, entry) in map.iter().chain(map.awaited()) {
+        let size = largest.entry(key).or_default();
+        *size = entry.content.size().max(*size);
+    }
+    largest.iter().map(|(key, size)| key.len() + size + Entry::OVERHEAD).sum()
+}
+
 fn of_a_copy(node: &Core, owner: PeerAddr, member: &Peer) {
     let limits = &node.config().limits;
     let map = member.map();
     let progress = member.progress();
-    let mut bytes = 0;
     for (key, entry) in map.iter().chain(map.awaited()) {
         let value = entry.content.size();
         let header = if key.starts_with("grapevine/") { 256 } else { 0 };
@@ -226,9 +235,8 @@ fn of_a_copy(node: &Core, owner: PeerAddr, member: &Peer) {
             "{} and {value} bytes",
             key.len()
         );
-        bytes += key.len() + value + grapevine::internals::Entry::OVERHEAD;
     }
-    assert_eq!(map.bytes(), bytes, "bytes of {owner}'s map");
+    assert_eq!(map.bytes(), bytes_of(map), "bytes of {owner}'s map");
     let confirmed: Vec<u64> = map.after(0).map(|(_, entry)| entry.version).collect();
     assert!(
         confirmed.windows(2).all(|pair| pair[0] < pair[1]),

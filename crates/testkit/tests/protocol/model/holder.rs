@@ -306,9 +306,7 @@ impl Holder {
 
 /// Checks the totals of a map against its entries.
 fn check_books(map: &Map) -> Result<(), String> {
-    let all = map.iter().chain(map.awaited());
-    let bytes =
-        all.map(|(key, entry)| key.len() + entry.content.size() + Entry::OVERHEAD).sum::<usize>();
+    let bytes = grapevine_testkit::hostile::invariants::bytes_of(map);
     let values = map.iter().filter(|(_, entry)| matches!(entry.content, Content::Value(_)));
     let deadline = values.filter_map(|(_, entry)| entry.deadline).min();
     let confirmed: Vec<u64> = map.after(0).map(|(_, entry)| entry.version).collect();

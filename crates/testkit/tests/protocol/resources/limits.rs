@@ -261,3 +261,19 @@ fn subscribers_are_bounded() {
     let snapshot = sim.snapshot(nodes[1]).unwrap();
     assert_eq!(snapshot.peers[&nodes[2]].entries.len(), 20);
 }
+
+#[test]
+fn large_value_that_is_being_replaced_takes_no_room_from_other_keys() {
+    let mut net = Net::new(1);
+    let limits = with!(Limits { total_bytes: 110_000, ..Limits::default() });
+    let nodes = net.cluster(2, with!(Config { limits, ..config() }));
+    for letter in ["x", "y"] {
+        for n in 0..5 {
+            net.set(nodes[0], &format!("k{n}"), &letter.repeat(20_000));
+        }
+        net.set(nodes[0], letter, "small");
+        net.run_for(secs(5));
+        assert_eq!(net.core(nodes[1]).stats().refused.get(Refusal::MemoryFull), 0);
+        assert!(net.get(nodes[1], nodes[0], letter).is_some());
+    }
+}
