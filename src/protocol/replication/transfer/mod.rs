@@ -692,7 +692,7 @@ mod tests {
     use crate::member::MemberState;
     use crate::protocol::congestion::Flight;
     use crate::protocol::membership;
-    use crate::protocol::state::ValueId;
+    use crate::protocol::state::{Content, Delta, DeltaEntry, ValueId};
     use crate::protocol::wire::{End, Fragment};
 
     #[test]
@@ -738,6 +738,29 @@ mod tests {
             transfers.free(&cx.config.limits, Share::Entries),
             cx.config.limits.transfer_datagrams / 4
         );
+    }
+
+    #[test]
+    fn value_is_not_promised_to_the_member_that_it_is_expected_from() {
+        let cx = &mut Context::with_peers(3);
+        let [owner, source, other] = [0, 1, 2].map(|index| cx.members.alive()[index]);
+        let name = ValueKey { owner, generation: 1, key: "large".into() };
+        let delta = Delta { generation: 1, to: 2, owner_version: 2, ..Delta::default() };
+        let entries = std::iter::once(DeltaEntry {
+            key: name.key.clone(),
+            version: 2,
+            content: Content::Awaited(ValueId { size: 60_000, hash: 1 }),
+            ttl: None,
+            continues: false,
+        });
+        let limits = cx.config.limits;
+        cx.members.change(owner, |member| {
+            member.change_copy(|copy| copy.apply(cx.now, &delta, entries, &limits, drop, drop))
+        });
+        let mut transfers = Transfers::default();
+        transfers.fetch_values(cx.now, owner, cx.path_to(source));
+        assert!(transfers.can_promise(&cx.members, &name, &cx.path_to(other)));
+        assert!(!transfers.can_promise(&cx.members, &name, &cx.path_to(source)));
     }
 
     #[test]

@@ -39,13 +39,6 @@ fn guarantees_hold_with_all_faults_at_once() {
     }
 }
 
-/// In this run, two members ask each other for a large message while its publisher is leaving.
-#[test]
-#[ignore = "slow"]
-fn members_do_not_promise_each_other_a_value() {
-    run(0..1, |_| Torture::new(Plan::random(1_264, 5, Duration::from_secs(300))));
-}
-
 /// For a third of the time, a member sends forged data, besides other faults.
 #[test]
 #[ignore = "slow"]
