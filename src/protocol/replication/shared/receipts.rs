@@ -32,6 +32,9 @@ pub(crate) struct Receipts {
     holder: Option<Path>,
     /// The peer that got the last handover.
     asked: Option<PeerAddr>,
+    /// The peers that can't confirm the awaited write because they are leaving, with their
+    /// generations.
+    declined: Vec<(PeerAddr, u64)>,
     attempts: u32,
     next_attempt: Instant,
     leaving: Option<Leaving>,
@@ -89,7 +92,7 @@ impl Receipts {
         }
         // A peer that is leaving only hands over what it had when it began.
         if is_leaving && self.leaving.is_none() {
-            return;
+            return self.pass_over(&cx.members, sender);
         }
         self.confirm(cx, sender, since, changes);
         // The receipt of a member that is gone may be late or a replay, and keeps nothing safe.
@@ -142,6 +145,7 @@ impl Receipts {
         if !self.is_waiting() {
             return self.start_over();
         }
+        self.declined.retain(|&(peer, old)| cx.members.of_generation(peer, old).is_some());
         if cx.now < self.next_attempt {
             return;
         }
@@ -230,7 +234,25 @@ impl Receipts {
         }
     }
 
+    /// Stops asking a peer that is leaving, and turns to the next one without a backoff.
+    fn pass_over(&mut self, members: &Members, sender: &Sender) {
+        let is_current = members.of_generation(sender.peer, sender.generation).is_some();
+        if !is_current || self.has_declined(sender.peer) {
+            return;
+        }
+        self.declined.push((sender.peer, sender.generation));
+        if self.asked == Some(sender.peer) {
+            self.attempts = 0;
+            self.next_attempt = Instant::ZERO;
+        }
+    }
+
+    fn has_declined(&self, peer: PeerAddr) -> bool {
+        self.declined.iter().any(|(other, _)| *other == peer)
+    }
+
     fn start_over(&mut self) {
+        self.declined.clear();
         self.asked = None;
         self.attempts = 0;
         self.next_attempt = Instant::ZERO;
@@ -239,7 +261,8 @@ impl Receipts {
     /// The peers that could send the receipt.
     fn candidates(&self, members: &Members) -> impl Iterator<Item = PeerAddr> {
         let leaving = self.leaving.as_ref().map_or(&[][..], |leaving| &leaving.others);
-        members.alive().iter().copied().filter(|peer| !leaving.contains(peer))
+        let alive = members.alive().iter().copied();
+        alive.filter(|peer| !leaving.contains(peer) && !self.has_declined(*peer))
     }
 }
 
@@ -260,6 +283,11 @@ mod tests {
     use crate::protocol::membership;
     use crate::protocol::state::{SharedRecord, Stamp};
 
+    fn sender(cx: &Context, peer: PeerAddr) -> Sender {
+        let path = cx.path_to(peer);
+        Sender { peer, generation: 1, from: path.to, path, size: 50, is_stranger: false }
+    }
+
     #[test]
     fn replayed_receipt_of_a_departed_peer_does_not_end_a_handover() {
         let cx = &mut Context::with_peers(2);
@@ -270,9 +298,7 @@ mod tests {
         let mut receipts = Receipts::default();
         receipts.begin_leaving(1);
         let is_waiting = peers.map(|peer| {
-            let path = cx.path_to(peer);
-            let sender =
-                Sender { peer, generation: 1, from: path.to, path, size: 50, is_stranger: false };
+            let sender = sender(cx, peer);
             receipts.handle_receipt(
                 cx,
                 &sender,
@@ -281,6 +307,28 @@ mod tests {
             receipts.is_waiting()
         });
         assert_eq!(is_waiting, [true, false]);
+    }
+
+    #[test]
+    fn writer_asks_each_leaving_peer_once_without_waiting_in_between() {
+        let cx = &mut Context::with_peers(50);
+        let mut receipts = Receipts::default();
+        receipts.request(1);
+        for _ in 0..50 {
+            assert!(receipts.next_deadline(&cx.members).is_some_and(|due| due <= cx.now));
+            receipts.flush(cx, |cx| Some(cx.members.alive()[0]));
+            let sender = sender(cx, receipts.asked().unwrap());
+            let receipt = Receipt { since: 0, changes: 0, is_leaving: true };
+            receipts.handle_receipt(cx, &sender, receipt);
+        }
+        assert_eq!(receipts.next_deadline(&cx.members), None);
+
+        let peer = cx.members.alive()[7];
+        let mut record = cx.members.get(peer).unwrap().record(peer);
+        record.progress.generation += 1;
+        cx.members.change(peer, |member| member.restart(Instant::ZERO, &record, |_| ()));
+        receipts.flush(cx, |_| None);
+        assert_eq!(receipts.asked(), Some(peer));
     }
 
     #[test]

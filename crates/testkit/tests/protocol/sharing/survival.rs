@@ -39,6 +39,32 @@ fn confirmed_write_survives_although_the_nearest_member_was_leaving() {
     }
 }
 
+#[test]
+fn write_is_confirmed_promptly_while_the_nearest_member_is_leaving() {
+    for size in [3, 20] {
+        let sim = checked_sim(1);
+        let distant = Link::UNLIMITED.with_delay(ms(1));
+        for number in 2..size {
+            sim.set_links(addr(number).into(), distant, distant);
+        }
+        let members = cluster(&sim, size);
+        // A message makes the handover last.
+        Topic::new(&members[1].node, "news").unwrap().publish("bye").unwrap();
+
+        let writer = Member::new(members[0].node.clone());
+        let mut pending = None;
+        let keep_writing = move |now| {
+            let (began, write) = pending.get_or_insert_with(|| (now, import(&writer, 1, 1)));
+            let is_confirmed = write.wait_replicated(Duration::ZERO).is_ok();
+            if now - *began >= ms(20) {
+                assert!(is_confirmed, "{size} members");
+                pending = None;
+            }
+        };
+        sim.with_background_task(keep_writing, || members[1].node.leave(TIMEOUT).unwrap());
+    }
+}
+
 /// dskit#539: the last writes were lost at shutdown.
 #[test]
 fn values_survive_30_writers_that_leave_at_once() {
