@@ -25,6 +25,8 @@ pub struct SharedView {
     /// A watch skips changes that cancel each other out. So if a refresh finds a value that no
     /// event has reported, there may be no event when that value is gone, either.
     is_ahead_of_events: bool,
+    /// Whether an earlier agent has reported keys, which may be newer than this one's saved keys.
+    has_earlier_keys: bool,
     json: Option<String>,
 }
 
@@ -33,6 +35,7 @@ impl View for SharedView {
 
     fn subscribe(&mut self, events: &mut Client, prefix: &str) -> Result<(), Failure> {
         self.reported.clear();
+        self.has_earlier_keys = !self.listed.is_empty();
         events.request("shared_watch", &[("prefix", prefix.into())]).map(drop)
     }
 
@@ -52,6 +55,12 @@ impl View for SharedView {
     }
 
     fn refresh(&mut self, requests: &mut Client, prefix: &str) -> Result<Refresh, Failure> {
+        if self.has_earlier_keys {
+            let health = Value::Object(requests.request("health", &[])?);
+            if health["health"] == "joining" {
+                return Ok(Refresh::Unready("joining".to_owned()));
+            }
+        }
         let fields =
             [("prefix", prefix.into()), ("backup", false.into()), ("timeout_ms", 0.into())];
         let reply = requests.exchange("shared_export", &fields)?;

@@ -75,6 +75,29 @@ fn command_follows_shared_keys_across_agent_restarts() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn saved_shared_keys_do_not_replace_those_of_an_earlier_agent() {
+    let mut host = Host::new("web", None);
+    let without_disk = host.options.clone();
+    host.options.extend(["--data-dir".to_owned(), host.file("data").display().to_string()]);
+    host.start_agent();
+    host.connect().done(json!({"do": "shared_set", "key": "k/a", "value": "saved"}));
+    let with_disk = std::mem::replace(&mut host.options, without_disk);
+    host.restart_agent(Signal::TERM);
+    host.connect().done(json!({"do": "shared_set", "key": "k/a", "value": "newer"}));
+    let watch = |host: &Host, command| host.start(&["shared", "watch", "k/", "--exec", command]);
+    let watcher = Watcher { process: watch(&host, Watcher::COMMAND), log: host.file("runs") };
+    watcher.applies(&["newer"]);
+
+    host.options = with_disk;
+    host.options.extend(["--seed", "127.0.0.1:1"].map(str::to_owned));
+    host.restart_agent(Signal::KILL);
+    // A new watch has nothing better. Its pause gives the first one time to go wrong.
+    assert!(watch(&host, "sleep 1; cat").next_line().contains("saved"));
+    assert_eq!(watcher.applies(&["newer"]), 1);
+}
+
+#[test]
 fn runs_that_fail_or_hang_are_retried() {
     let host = Host::running("balancer", None);
     switch(host.file("slow"), true);
