@@ -388,7 +388,7 @@ pub enum Command {
         #[arg(value_name = "KEY=VALUE", required_unless_present = "delete")]
         set: Vec<String>,
         /// A key to delete. Can be repeated.
-        #[arg(long, value_name = "KEY")]
+        #[arg(long, value_name = "KEY", value_parser = key)]
         delete: Vec<String>,
         #[command(flatten)]
         client: ClientArgs,
@@ -630,7 +630,7 @@ fn shell_command(text: &str) -> Result<String, &'static str> {
 }
 
 /// Refuses an empty key, which usually comes from a mistake in a script.
-fn key(text: &str) -> Result<String, &'static str> {
+pub fn key(text: &str) -> Result<String, &'static str> {
     if text.is_empty() {
         return Err("the key is empty; check for an unset shell variable");
     }

@@ -20,7 +20,7 @@ use anstream::adapter::strip_str;
 use anstream::{AutoStream, ColorChoice};
 use serde_json::{Map, Value};
 
-use crate::args::{ClientArgs, Command, GetArgs, WatchArgs};
+use crate::args::{self, ClientArgs, Command, GetArgs, WatchArgs};
 use crate::client::{Client, refused};
 use crate::failure::Failure;
 use crate::logging::note;
@@ -159,7 +159,8 @@ fn update(set: &[String], delete: Vec<String>, args: &ClientArgs) -> Result<(), 
     let mut entries = Map::new();
     for text in set {
         let (key, value) = entry_from_text(text).map_err(Failure::Usage)?;
-        entries.insert(key.to_owned(), values::to_json(value));
+        let key = args::key(key).map_err(|problem| Failure::Usage(problem.to_owned()))?;
+        entries.insert(key, values::to_json(value));
     }
     let mut client = Client::connect(args.agent.control.as_deref())?;
     let fields = [("set", entries.clone().into()), ("delete", delete.clone().into())];

@@ -126,6 +126,9 @@ fn update_changes_all_keys_or_none() {
     agent.run(&["update", "host=db.example", "port=5432", "--delete", "role"]).done();
     let long = format!("host={}", "x".repeat(800));
     assert!(agent.run(&["update", &long, "port=1"]).failed().contains("the limit is 800"));
+    for empty in ["=5", "--delete="] {
+        assert!(agent.run(&["update", "port=1", empty]).err.contains("the key is empty"));
+    }
     assert_eq!(agent.run(&["find", ""]).done(), "db  host  db.example\ndb  port  5432\n");
 }
 
