@@ -108,9 +108,10 @@ impl Caller {
         self.in_flight.lock().requests == 0 && !self.outbox.is_sending()
     }
 
-    /// Counts a request as in progress. Waits while there are too many.
-    pub(crate) fn begin(&self) {
-        let mut in_flight = self.wait_for(MAX_IN_FLIGHT - 1);
+    /// Counts a request as in progress. While there are too many, this waits, and calls `make_room`
+    /// at intervals.
+    pub(crate) fn begin(&self, make_room: impl Fn()) {
+        let mut in_flight = self.wait_for(MAX_IN_FLIGHT - 1, make_room);
         in_flight.requests += 1;
     }
 
@@ -126,18 +127,23 @@ impl Caller {
 
     /// Waits until all answers are sent, or the connection is closed.
     pub(crate) fn wait_until_done(&self) {
-        let mut in_flight = self.wait_for(0);
+        let mut in_flight = self.wait_for(0, || {});
         while self.outbox.is_sending() {
             in_flight = self.finished.wait_for(in_flight, CHECK_INTERVAL).guard;
         }
     }
 
     /// Waits until at most `most` requests are in progress, or the connection is closed.
-    fn wait_for(&self, most: usize) -> MutexGuard<'_, InFlight> {
+    fn wait_for(&self, most: usize, make_room: impl Fn()) -> MutexGuard<'_, InFlight> {
         let mut in_flight = self.in_flight.lock();
         while in_flight.requests > most && !self.outbox.is_closed() {
             in_flight.is_awaited = true;
             in_flight = self.finished.wait_for(in_flight, CHECK_INTERVAL).guard;
+            if in_flight.requests > most {
+                drop(in_flight);
+                make_room();
+                in_flight = self.in_flight.lock();
+            }
         }
         in_flight.is_awaited = false;
         in_flight

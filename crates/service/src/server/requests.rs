@@ -295,7 +295,7 @@ impl<'a> Requests<'a> {
         };
         let message = fields.without_directives();
         let Some(reservation) = Reservation::take(budget, message.len()) else {
-            reclaim_memory(runtime);
+            remove_expired(runtime);
             runtime.counters.refuse(code::OVERLOADED, Some(caller.addr), &NO_MEMORY);
             return Err(runtime.overloaded());
         };
@@ -303,7 +303,7 @@ impl<'a> Requests<'a> {
         if runtime.answers.is_repeated(key, &caller.outbox) {
             return Ok(());
         }
-        caller.begin();
+        caller.begin(|| remove_expired(runtime));
         let pool = if request.mode == Mode::Act { &action.pool } else { &action.waiters }.clone();
         let bytes = message.len();
         let job = Job {
@@ -351,7 +351,7 @@ impl<'a> Requests<'a> {
     fn refuse_beginning(&self, line: &[u8], why: LineRefused) {
         let envelope = Envelope::of_beginning(line);
         if why == LineRefused::NoMemory {
-            reclaim_memory(self.runtime);
+            remove_expired(self.runtime);
             self.refuse(&envelope, code::OVERLOADED, NO_MEMORY);
             return;
         }
@@ -372,8 +372,8 @@ pub(crate) fn please_reconnect(runtime: &Runtime, problem: &str) -> Vec<u8> {
 }
 
 /// Drops the calls that have expired behind hung handlers. A pool only does so when it gets another
-/// call, and without memory, no call gets that far.
-fn reclaim_memory(runtime: &Runtime) {
+/// call, and without memory or room on its connection, no call gets that far.
+fn remove_expired(runtime: &Runtime) {
     for pool in runtime.pools.all() {
         pool.remove_expired();
     }
@@ -489,7 +489,7 @@ impl Job {
         if admission == Admission::Granted {
             let bytes = self.message.len() + (self.action.parsed_bytes)(&self.message);
             if !self.reservation.resize(bytes, BUDGET_TIMEOUT) {
-                reclaim_memory(runtime);
+                remove_expired(runtime);
                 runtime.counters.refuse(code::OVERLOADED, None, &NO_MEMORY);
                 return Err(runtime.overloaded());
             }

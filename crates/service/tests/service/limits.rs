@@ -321,6 +321,26 @@ fn one_connection_cannot_take_the_whole_queue() {
     assert!(other.line().unwrap().get("res").is_some());
 }
 
+#[test]
+fn calls_that_expire_behind_a_hung_handler_free_their_connection() {
+    let _others = with_others();
+    let service = first(server().workers(1));
+    let hung = Gate::new(&service, "hung:1");
+    echo(&service, "a:1", "healthy");
+    service.call("hung:1").tell().unwrap();
+    let mut client = Client::of(&service);
+    for n in 0..1_024 {
+        let mut call = request(&n.to_string(), &json!({"hung": 1}));
+        if n == 0 {
+            call["timeout"] = 1_500.into();
+        }
+        client.send(&call);
+    }
+    client.send(&request("other", &json!({"a": 1})));
+    while client.line().unwrap()["res"]["by"] != "healthy" {}
+    hung.open();
+}
+
 /// The long lines of all connections share a memory budget.
 #[test]
 #[ignore = "slow"]
