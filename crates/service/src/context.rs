@@ -42,6 +42,19 @@ pub(super) struct Metadata {
     pub(super) callers: Arc<str>,
     /// See [`Cause::Detached`](crate::work::Cause::Detached). This never goes on the wire.
     pub(super) detached_depth: u8,
+    /// This never goes on the wire.
+    pub(super) waiter: Waiter,
+}
+
+/// Who waits for a handler's result.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Waiter {
+    #[default]
+    Caller,
+    /// The thread that collects the answers to another node's call to all, until its deadline.
+    Collector,
+    /// It is a one-way message.
+    Nobody,
 }
 
 /// Information about the call being handled, such as its deadline and custom data.
@@ -119,6 +132,12 @@ impl Context {
         self.inner.metadata.need < self.inner.work.required_need()
     }
 
+    /// Whether this is a one-way message, which is lost if the handler refuses it. Not public API.
+    #[doc(hidden)]
+    pub fn is_one_way(&self) -> bool {
+        self.inner.metadata.waiter == Waiter::Nobody
+    }
+
     pub(super) fn new(
         message: Arc<str>,
         metadata: Metadata,
@@ -154,6 +173,14 @@ impl Context {
     /// Whether the call is handled by the service that has this work.
     pub(super) fn is_part_of(&self, work: &Arc<Work>) -> bool {
         Arc::ptr_eq(&self.inner.work, work)
+    }
+
+    /// How many of the service's incoming calls can't end before this handler does.
+    pub(super) fn own_calls(&self) -> usize {
+        match self.inner.metadata.waiter {
+            Waiter::Collector if !self.time_left().is_zero() => 2,
+            _ => 1,
+        }
     }
 
     pub(super) fn must_run(&self) -> bool {

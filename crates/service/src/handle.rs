@@ -509,8 +509,8 @@ impl Inner {
         }
         self.begin();
         let work = &self.runtime.work;
-        if Context::current().is_some_and(|context| context.is_part_of(work)) {
-            return self.wait_while(timeout, limit, || work.calls().incoming > 1);
+        if let Some(context) = Context::current().filter(|context| context.is_part_of(work)) {
+            return self.wait_while(timeout, limit, || work.calls().incoming > context.own_calls());
         }
         let is_drained = self.wait_while(timeout, limit, || self.is_busy());
         self.close();

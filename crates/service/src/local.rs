@@ -7,7 +7,7 @@ use log::Level;
 
 use crate::actions::queue::gone_before;
 use crate::actions::{Delivery, Target};
-use crate::context::{Context, Metadata};
+use crate::context::{Context, Metadata, Waiter};
 use crate::error::ActError;
 use crate::lock::Oneshot;
 use crate::logging::{SLOW, log_limited};
@@ -66,6 +66,11 @@ impl LocalCall<'_> {
         let queued = sync::now();
         let ends_at = if self.mode.is_tell() { queued + MESSAGE_TIME } else { self.deadline };
         let mut metadata = self.metadata.clone();
+        metadata.waiter = match self.origin {
+            _ if self.mode.is_tell() => Waiter::Nobody,
+            Origin::Remote { .. } => Waiter::Collector,
+            Origin::Application | Origin::Handler => Waiter::Caller,
+        };
         if self.mode.is_tell() {
             // Once a message has left the pool's queue, nobody is waiting for it.
             metadata.need = Need::Certain;

@@ -193,6 +193,25 @@ fn handler_may_make_its_own_node_leave() {
 }
 
 #[test]
+fn handler_of_a_call_to_all_drains_the_other_calls_but_not_its_own() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    let other = Gate::new(&provider, "cmd:other");
+    provider.call("cmd:other").tell().unwrap();
+    let handle = provider.clone();
+    let quit = move |_: Value| {
+        let is_drained_early = handle.drain(ms(50));
+        other.let_one_end();
+        Ok([is_drained_early, handle.drain(LONG / 2)])
+    };
+    provider.add("cmd:quit", quit).unwrap();
+    finds(&caller, "cmd:quit");
+    let answers = caller.call("cmd:quit").timeout(LONG).act_all::<Value>().unwrap();
+    provider.close();
+    assert_eq!(answers[0].result, Ok(json!([false, true])));
+}
+
+#[test]
 fn batch_in_one_transaction_does_not_count_as_nested() {
     let _others = with_others();
     let peer = first(server());

@@ -118,6 +118,26 @@ fn an_accepted_message_outlives_the_timeout_of_its_sender() {
 }
 
 #[test]
+fn a_handler_can_tell_a_one_way_message_from_a_call() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    let inbox = worker(&provider, 8, &["a:1"]);
+    finds(&caller, "a:1");
+    for sender in [&caller, &provider] {
+        sender.call("a:1").tell_all().unwrap();
+        let message = inbox.recv_timeout(LONG).unwrap();
+        assert!(message.context.is_one_way());
+        inbox.answer(message.context.id(), Ok(message.message));
+        thread::scope(|scope| {
+            scope.spawn(|| sender.call("a:1").act_all::<Value>());
+            let call = inbox.recv_timeout(LONG).unwrap();
+            assert!(!call.context.is_one_way());
+            inbox.answer(call.context.id(), Ok(call.message));
+        });
+    }
+}
+
+#[test]
 fn a_message_that_a_closed_inbox_never_read_is_counted() {
     let _others = with_others();
     let (caller, provider) = caller_and_provider(server());

@@ -139,9 +139,14 @@ impl Runner {
     }
 
     /// Spends up to half of the call's remaining time waiting for a job, which leaves the other
-    /// half for the command or for another provider.
+    /// half for the command or for another provider. A one-way message has already been accepted
+    /// and would be lost, so it waits for all of its time.
     fn wait_for_job(jobs: &Arc<Jobs>, context: &Context) -> Result<Job, service::Failure> {
-        let patience = context.time_left() / 2;
+        let (patience, share) = if context.is_one_way() {
+            (context.time_left(), "all")
+        } else {
+            (context.time_left() / 2, "half")
+        };
         let begun = Instant::now();
         let job = jobs.take(patience, context);
         let waited = begun.elapsed();
@@ -161,7 +166,7 @@ impl Runner {
         }
         let Some(job) = job else {
             let text = format!(
-                "{} commands are already running, and none finished within {patience:.0?} (half \
+                "{} commands are already running, and none finished within {patience:.0?} ({share} \
                  of the call's remaining time)",
                 jobs.limit()
             );
