@@ -59,6 +59,7 @@ impl Node {
                 (Event::PeerAlive { peer, .. }, Some(backend)) => {
                     (filter.selects(event), state_of(&backend, *peer, &filter))
                 }
+                (Event::PeerAlive { .. }, None) => (filter.selects(event), Vec::new()),
                 _ => return (!is_outdated, Vec::new()),
             };
             replays.lock().add(&state, queued());

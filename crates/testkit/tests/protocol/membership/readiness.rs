@@ -1,7 +1,7 @@
 //! The `Ready` event, and members that were joined by hand.
 
 use grapevine::sim::Sim;
-use grapevine::{Event, EventFilter, Node};
+use grapevine::{Event, EventFilter, EventKind, Node};
 use grapevine_testkit::nodes::{addr, at, cluster, each_seed, live_peers, start_all};
 use grapevine_testkit::secs;
 
@@ -108,4 +108,17 @@ fn no_older_update_follows_a_replay_of_the_state() {
     };
     assert_eq!(read_after_writing([1, 2, 3]), [0, 3, 3]);
     assert_eq!(read_after_writing([4, 5, 6]), [4, 5, 6]);
+}
+
+#[test]
+fn filter_still_applies_once_the_node_is_dropped() {
+    let sim = Sim::new(1);
+    let reader = sim.start(at(0)).unwrap();
+    let updates = EventFilter::all().kinds([EventKind::Update]);
+    let events = reader.subscribe(updates.with_current_state());
+    let _peer = sim.start(at(1).seed(addr(0))).unwrap();
+    sim.run_for(secs(10));
+    drop(reader);
+    let kinds: Vec<EventKind> = events.try_iter().map(|event| event.kind()).collect();
+    assert_eq!(kinds, [EventKind::Stopped]);
 }
