@@ -130,7 +130,7 @@ impl Runner {
     ) -> Result<Box<RawValue>, service::Failure> {
         let context = Context::current()
             .ok_or_else(|| service::Failure::new("act_execute", "there is no call"))?;
-        let job = Runner::wait_for_job(jobs, &context)?;
+        let job = self.wait_for_job(jobs, &context)?;
         let running = Running { context: context.clone(), job: job.handle() };
         self.running.lock().insert(context.id(), running);
         let result = self.run(context.pattern(), command, message, context.id());
@@ -139,13 +139,13 @@ impl Runner {
     }
 
     /// Spends up to half of the call's remaining time waiting for a job, which leaves the other
-    /// half for the command or for another provider. A one-way message has already been accepted
-    /// and would be lost, so it waits for all of its time.
-    fn wait_for_job(jobs: &Arc<Jobs>, context: &Context) -> Result<Job, service::Failure> {
+    /// half for the command or for another provider.
+    fn wait_for_job(&self, jobs: &Arc<Jobs>, context: &Context) -> Result<Job, service::Failure> {
+        let left = context.time_left();
         let (patience, share) = if context.is_one_way() {
-            (context.time_left(), "all")
+            (patience_of_message(left, self.limit), "most")
         } else {
-            (context.time_left() / 2, "half")
+            (left / 2, "half")
         };
         let begun = Instant::now();
         let job = jobs.take(patience, context);
@@ -277,5 +277,23 @@ fn details(status: ExitStatus) -> serde_json::Value {
     match status.signal() {
         Some(signal) => json!({"signal": signal}),
         None => json!({"status": status.code()}),
+    }
+}
+
+/// How long a one-way message waits for a job. It can't fail over, so it only keeps the time that
+/// its command may take, because the command's own calls inherit the deadline.
+fn patience_of_message(left: Duration, command_limit: Duration) -> Duration {
+    left - command_limit.min(left / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_waits_for_as_long_as_its_command_could_still_finish() {
+        let secs = Duration::from_secs;
+        assert_eq!(patience_of_message(secs(600), secs(10)), secs(590));
+        assert_eq!(patience_of_message(secs(600), secs(3_600)), secs(300));
     }
 }
