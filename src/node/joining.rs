@@ -41,7 +41,7 @@ impl Node {
     ///
     /// If this node already has peers, the two clusters merge. At least one seed must respond, even
     /// if this node is in the list. A seed that is already a peer counts only once the others have
-    /// had half a second to respond.
+    /// had time to respond, which usually takes under a second.
     ///
     /// Seeds use the same format as [`Builder::seeds`](crate::Builder::seeds). They are
     /// contacted only until the call returns, but a seed that responds late still merges the

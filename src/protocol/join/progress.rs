@@ -302,17 +302,18 @@ impl Join {
         let mut seeds: Vec<PeerAddr> = self.live_seeds(members).collect();
         seeds.extend(self.probed_seed.filter(|seed| members.is_alive(*seed)));
         let is_new = |seed: &PeerAddr| !self.own_side.contains(seed);
-        if seeds.iter().any(is_new) || self.may_find_other_side(now, members.me()) {
+        let expects_more = seeds.iter().any(is_new) || self.may_find_other_side(now, members.me());
+        // Even a live seed may be out of this node's reach.
+        if expects_more && now < self.waiting_since + self.timeout() {
             seeds.retain(is_new);
         }
         seeds
     }
 
     fn may_find_other_side(&self, now: Instant, me: PeerAddr) -> bool {
-        self.seeds.iter().any(|seed| {
-            let wait = if seed.is_untried(me) { self.timeout() } else { OTHER_SIDE_TIMEOUT };
-            now < self.waiting_since + wait && !seed.leads_only_to(me, &self.own_side)
-        })
+        let is_early = now < self.waiting_since + OTHER_SIDE_TIMEOUT;
+        let mut awaited = self.seeds.iter().filter(|seed| is_early || seed.is_untried(me));
+        awaited.any(|seed| !seed.leads_only_to(me, &self.own_side))
     }
 
     /// Logs what the join is waiting for, each time that its length has doubled.

@@ -298,6 +298,15 @@ fn repeated_join_waits_only_briefly_for_a_dead_seed() {
 }
 
 #[test]
+fn repeated_join_completes_although_a_new_seed_is_out_of_reach() {
+    let sim = checked_sim(1);
+    let nodes = cluster(&sim, 3);
+    let distant = sim.start(at(9).seed(addr(0))).unwrap();
+    sim.cut(&[distant.addr()], &[nodes[2].addr()]);
+    nodes[2].join([0, 9].map(addr), secs(5)).unwrap();
+}
+
+#[test]
 fn clone_whose_clock_is_behind_does_not_take_the_name() {
     // A member that has just crashed makes the join slow.
     for (has_seed, is_slow) in [(true, false), (true, true), (false, false), (false, true)] {
