@@ -58,6 +58,8 @@ pub(super) struct Join {
     probed_seed: Option<PeerAddr>,
     /// The peers that were alive when the join began.
     own_side: Vec<PeerAddr>,
+    /// Whether any other seed has answered. It takes a second round trip to become a member.
+    has_other_side_answered: bool,
     /// Whether this node has taken a higher generation, so that another member keeps its name.
     has_yielded: bool,
 }
@@ -102,6 +104,7 @@ impl Join {
             listed_as: None,
             probed_seed: None,
             own_side: members.alive().to_vec(),
+            has_other_side_answered: false,
             has_yielded: false,
         }
     }
@@ -215,8 +218,12 @@ impl Join {
 
     /// Notes the result of contacting an address, in case it belongs to a seed.
     pub(super) fn note_answer(&mut self, to: SocketAddr, answer: &Answer) {
+        let is_new = matches!(answer, Answer::Member(peer) if !self.own_side.contains(peer));
         for seed in &mut self.seeds {
             seed.on_answered(to, answer);
+            if is_new && seed.addresses().any(|addr| addr == to.into()) {
+                self.has_other_side_answered = true;
+            }
         }
     }
 
@@ -313,7 +320,7 @@ impl Join {
     fn may_find_other_side(&self, now: Instant, me: PeerAddr) -> bool {
         let is_early = now < self.waiting_since + OTHER_SIDE_TIMEOUT;
         let mut awaited = self.seeds.iter().filter(|seed| is_early || seed.is_untried(me));
-        awaited.any(|seed| !seed.leads_only_to(me, &self.own_side))
+        self.has_other_side_answered || awaited.any(|seed| !seed.leads_only_to(me, &self.own_side))
     }
 
     /// Logs what the join is waiting for, each time that its length has doubled.

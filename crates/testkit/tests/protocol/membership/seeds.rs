@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use grapevine::internals::{Core, Engine, Instant, Intruder, Outbox, Output, START_MS};
-use grapevine::sim::DnsFaults;
+use grapevine::sim::{DnsFaults, Link};
 use grapevine::{Config, MemberState, PeerAddr, Refusal};
 use grapevine_testkit::nodes::{addr, at, cluster, is_whole, round_trip, start_all};
 use grapevine_testkit::{Net, checked_sim, config, ms, secs, unchecked_sim, with};
@@ -278,10 +278,12 @@ fn join_completes_although_each_lookup_returns_another_member() {
 
 #[test]
 fn join_merges_clusters_although_it_also_names_a_peer() {
-    for lookup in [ms(5), secs(2)] {
+    for (lookup, distance) in [(ms(5), ms(0)), (secs(2), ms(0)), (ms(5), ms(220))] {
         let sim = unchecked_sim(1);
         let ours = start_all(&sim, 3, |number| at(number).seed(addr(0)));
         let _theirs = start_all(&sim, 3, |number| at(10 + number).seed(addr(10)).initial("k", &1));
+        let link = Link::UNLIMITED.with_delay(distance);
+        sim.set_links(addr(10).into(), link, link);
         sim.set_hostname("theirs", [addr(10).ip()]);
         sim.set_dns_faults(DnsFaults::NONE.with_delay(lookup));
         ours[0].join([addr(1).to_string(), "theirs".to_owned()], secs(10)).unwrap();
