@@ -3,7 +3,7 @@
 use grapevine::sim::Sim;
 use grapevine::{Event, EventFilter, EventKind, Node};
 use grapevine_testkit::nodes::{addr, at, cluster, each_seed, live_peers, start_all};
-use grapevine_testkit::secs;
+use grapevine_testkit::{checked_sim, secs};
 
 #[test]
 fn every_subscription_gets_ready_exactly_once() {
@@ -90,7 +90,7 @@ fn outlive_cluster(sim: &Sim, contact: u8, end: fn(&Node)) -> Node {
 
 #[test]
 fn no_older_update_follows_a_replay_of_the_state() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let reader = sim.start(at(0)).unwrap();
     let events = reader.subscribe(EventFilter::all().with_current_state());
     let owner = sim.start(at(1).seed(addr(0)).initial("k", &0)).unwrap();
@@ -112,7 +112,7 @@ fn no_older_update_follows_a_replay_of_the_state() {
 
 #[test]
 fn filter_still_applies_once_the_node_is_dropped() {
-    let sim = Sim::new(1);
+    let sim = checked_sim(1);
     let reader = sim.start(at(0)).unwrap();
     let updates = EventFilter::all().kinds([EventKind::Update]);
     let events = reader.subscribe(updates.with_current_state());
