@@ -339,8 +339,8 @@ impl EventFilter {
     /// replayed when it comes back.
     ///
     /// A replay can be ahead of the events that are still queued, so you may receive an update
-    /// twice. Older updates of that key are skipped, so its value never goes back. Deletions and
-    /// expiries are never skipped, so one may come between the update and its repetition.
+    /// more than once. It takes the place of the key's older updates, so the value never goes back.
+    /// Deletions and expiries stay, so one may come between the update and its repetition.
     #[must_use]
     pub fn with_current_state(mut self) -> Self {
         self.wants_current_state = true;

@@ -48,7 +48,9 @@ impl Node {
         let replays = Mutex::new(Replays::default());
         replays.lock().add(&first, queued());
         let read = move |event: &Event| {
-            let is_outdated = replays.lock().pass(event);
+            if let Some(newer) = replays.lock().pass(event) {
+                return (false, vec![newer]);
+            }
             let (is_wanted, state) = match (event, backend.upgrade()) {
                 (Event::Missed { .. }, Some(backend)) => {
                     let is_ready = backend.read(|core, _| core.has_joined(None));
@@ -60,7 +62,7 @@ impl Node {
                     (filter.selects(event), state_of(&backend, *peer, &filter))
                 }
                 (Event::PeerAlive { .. }, None) => (filter.selects(event), Vec::new()),
-                _ => return (!is_outdated, Vec::new()),
+                _ => return (true, Vec::new()),
             };
             replays.lock().add(&state, queued());
             (is_wanted, state)
@@ -78,8 +80,7 @@ struct Replays(Vec<Replay>);
 /// The entries of one member that were replayed.
 struct Replay {
     peer: PeerAddr,
-    generation: u64,
-    versions: BTreeMap<Key, u64>,
+    updates: BTreeMap<Key, Event>,
     /// How many of the queued events may be older.
     ahead_by: usize,
 }
@@ -91,34 +92,45 @@ impl Replays {
         }
         let mut by_peer = BTreeMap::new();
         for event in state {
-            if let Event::Update { peer, generation, ref key, version, .. } = *event {
-                let new = || Replay { peer, generation, versions: BTreeMap::new(), ahead_by };
-                by_peer.entry(peer).or_insert_with(new).versions.insert(key.clone(), version);
+            if let Event::Update { peer, ref key, .. } = *event {
+                let new = || Replay { peer, updates: BTreeMap::new(), ahead_by };
+                by_peer.entry(peer).or_insert_with(new).updates.insert(key.clone(), event.clone());
             }
         }
         self.0.extend(by_peer.into_values());
     }
 
-    /// Counts an event from the queue, and returns whether a newer value has been replayed.
-    fn pass(&mut self, event: &Event) -> bool {
+    /// Counts an event from the queue, and returns the newer update that should replace it, if any.
+    ///
+    /// Merely skipping the event could lose the key: it may follow a deletion, and a value that is
+    /// kept through its owner's restart has a newer generation, but no event of its own.
+    fn pass(&mut self, event: &Event) -> Option<Event> {
         if matches!(event, Event::Missed { .. }) {
             self.0.clear();
         }
-        let is_outdated = self.0.iter().any(|replay| replay.supersedes(event));
+        let newer = self.0.iter().rev().find_map(|replay| replay.newer_than(event)).cloned();
         self.0.retain_mut(|replay| {
             replay.ahead_by -= 1;
             replay.ahead_by > 0
         });
-        is_outdated
+        newer
     }
 }
 
 impl Replay {
-    fn supersedes(&self, event: &Event) -> bool {
-        let Event::Update { peer, generation, key, version, .. } = event else { return false };
-        let is_newer = |replayed: &u64| (self.generation, *replayed) > (*generation, *version);
-        *peer == self.peer && self.versions.get(key).is_some_and(is_newer)
+    fn newer_than(&self, event: &Event) -> Option<&Event> {
+        let Event::Update { peer, key, .. } = event else { return None };
+        if *peer != self.peer {
+            return None;
+        }
+        self.updates.get(key).filter(|replayed| version_of(replayed) > version_of(event))
     }
+}
+
+/// The generation and version of an update.
+fn version_of(event: &Event) -> Option<(u64, u64)> {
+    let Event::Update { generation, version, .. } = *event else { return None };
+    Some((generation, version))
 }
 
 fn whole_state(backend: &Backend, filter: &EventFilter) -> Vec<Event> {

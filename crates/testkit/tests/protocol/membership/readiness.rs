@@ -106,7 +106,7 @@ fn no_older_update_follows_a_replay_of_the_state() {
         };
         events.try_iter().filter_map(value_of).collect()
     };
-    assert_eq!(read_after_writing([1, 2, 3]), [0, 3, 3]);
+    assert_eq!(read_after_writing([1, 2, 3]), [0, 3, 3, 3, 3]);
     assert_eq!(read_after_writing([4, 5, 6]), [4, 5, 6]);
 }
 
@@ -121,4 +121,28 @@ fn filter_still_applies_once_the_node_is_dropped() {
     drop(reader);
     let kinds: Vec<EventKind> = events.try_iter().map(|event| event.kind()).collect();
     assert_eq!(kinds, [EventKind::Stopped]);
+}
+
+#[test]
+fn slow_reader_keeps_a_recreated_key_while_its_owner_restarts() {
+    let sim = checked_sim(1);
+    let reader = sim.start(at(0)).unwrap();
+    let events = reader.subscribe(EventFilter::all().with_current_state());
+    let start = || sim.start(at(1).name("owner").seed(addr(0)).initial("k", &0)).unwrap();
+    let owner = start();
+    sim.run_for(secs(10));
+    owner.delete("k").unwrap();
+    sim.run_for(secs(1));
+    owner.set("k", &1).unwrap();
+    sim.run_for(secs(1));
+    owner.stop();
+    let generation = || reader.member(owner.addr()).unwrap().generation;
+    let old = generation();
+    let _restarted = start();
+    assert!(sim.run_until(secs(10), || generation() != old));
+
+    assert_eq!(reader.find("k").len(), 1);
+    let kinds = events.try_iter().map(|event| event.kind());
+    let changes = kinds.filter(|kind| matches!(kind, EventKind::Update | EventKind::Delete));
+    assert_eq!(changes.last(), Some(EventKind::Update));
 }
