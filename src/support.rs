@@ -23,7 +23,7 @@ pub use crate::runtime::ownership::find_planted;
 #[cfg(feature = "encryption")]
 pub use crate::keyring::secret::overwrite_the_stack;
 // Leaving.
-pub use crate::node::leaving::{DRAIN_TIME, Drain, Limit, log_lost_writes};
+pub use crate::node::leaving::{DRAIN_TIME, Drain, log_lost_writes};
 pub use crate::node::plaintext::Listener;
 // Durations in JSON.
 pub use crate::member::{milliseconds, whole_milliseconds};

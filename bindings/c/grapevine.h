@@ -221,8 +221,9 @@ int gv_join(gv_node *node, const char *const *seeds, int timeout);
  * failed.
  *
  * A quarter of `timeout`, but at most a second, is reserved for leaving, and calls in progress get
- * the rest to finish. A negative timeout means one minute, or longer while other members are still
- * fetching the node's data. Calls that you haven't read within a second fail over.
+ * the rest to finish. With a negative timeout, calls get 25 seconds, and the whole leave a minute,
+ * or longer while other members are still fetching the node's data. Calls that you haven't read
+ * within a second fail over.
  *
  * The node stops being ready at once. Once you have answered the calls that it had accepted, new
  * calls, writes and messages fail with "stopped", and gv_error_not_run returns 1.
@@ -241,7 +242,7 @@ int gv_stop(gv_node *node);
 
 /*
  * Frees the node. If it is still running, it first leaves the cluster, and gives calls in progress
- * up to four seconds. It waits while other members are still fetching its data, and for about a
+ * up to 25 seconds. It waits while other members are still fetching its data, and for about a
  * second if nobody answers. Its port is released once its event and call handles are freed too.
  */
 void gv_close(gv_node *node);

@@ -20,7 +20,9 @@ const CALLS_OF_HANDLER = 256
 // The default for `service.timeout`.
 const CALL_MS = 22_222
 // By default, a shutdown waits this long for the calls in progress.
-const DRAIN_MS = 30_000
+const DRAIN_MS = 25_000
+// A shutdown that takes this long says what it is waiting for.
+const SLOW_DRAIN_MS = 3000
 // How long a shutdown waits for an agent that is away, once the handlers have finished.
 const ABSENT_AGENT_MS = 1000
 // After the last process has withdrawn a pattern, calls wait this long for the next process.
@@ -38,6 +40,8 @@ class Calls {
   // The handlers from before the drain, and those that have started since.
   #early = new Tasks()
   #late = new Tasks()
+  // Their `call` events.
+  #unanswered = new Set()
   #outgoing = new Tasks()
   #isDraining = false
 
@@ -48,10 +52,17 @@ class Calls {
   /** Accepts a `call` event. Returns undefined if it is too late to start the handler. */
   receive(event, agent) {
     const ms = event.deadline_ms - Date.now()
+    if (ms <= 0) {
+      agent.answer(event.call, TOO_LATE)
+      return undefined
+    }
     const tasks = this.#isDraining ? this.#late : this.#early
-    if (ms > 0) return new IncomingCall(agent, event.call, ms, tasks)
-    agent.answer(event.call, TOO_LATE)
-    return undefined
+    tasks.begin()
+    this.#unanswered.add(event)
+    return new IncomingCall(agent, event.call, ms, () => {
+      this.#unanswered.delete(event)
+      tasks.end()
+    })
   }
 
   /** Calls `send` for an `OutgoingCall` once the agent has room for it. */
@@ -89,6 +100,9 @@ class Calls {
   async drain(agent, link, { isShared, hasHeldWork, deadline = new Deadline(DRAIN_MS) }) {
     this.#isDraining = true
     if (!isShared) link?.stopWaiting()
+    // An agent that is draining explains the wait itself.
+    const needsExplaining = isShared || hasHeldWork
+    const timer = startTimer(SLOW_DRAIN_MS, () => needsExplaining && this.#explainWait(deadline))
     try {
       if (isShared) await agent?.withdraw({ linger: LINGER_MS, deadline })
       else if (hasHeldWork) await agent?.withdraw({ deadline })
@@ -99,27 +113,38 @@ class Calls {
       await this.#outgoing.finished(deadline)
     } catch {
       // The signal was aborted.
+    } finally {
+      clearTimeout(timer)
     }
+  }
+
+  #explainWait(deadline) {
+    const incoming = this.#early.count + this.#late.count
+    const patterns = [...new Set([...this.#unanswered].map(({ pattern }) => pattern))]
+    process.emitWarning(
+      `waiting up to ${Math.round(deadline.left / 1000)} s more for ${incoming} incoming and ` +
+        `${this.#outgoing.count} outgoing calls or messages before stopping; ` +
+        `the busy actions are ${JSON.stringify(patterns)}`,
+    )
   }
 }
 
 /** A call that a handler in this process answers. */
 class IncomingCall {
   isAnswered = false
-  #tasks
+  #onEnd
   #timer
   #isExpired = false
   #controller
   #slots
 
-  constructor(agent, number, ms, tasks) {
+  constructor(agent, number, ms, onEnd) {
     this.agent = agent
     // Only this agent knows the number. One that is started later may use it for another call.
     this.number = number
     this.deadline = new Deadline(ms)
-    this.#tasks = tasks
+    this.#onEnd = onEnd
     this.#timer = startTimer(ms, () => this.#expire()).unref()
-    tasks.begin()
   }
 
   get isExpired() {
@@ -143,13 +168,13 @@ class IncomingCall {
     this.isAnswered = true
     this.agent.answer(this.number, answer)
     clearTimeout(this.#timer)
-    if (!this.#isExpired) this.#tasks.end()
+    if (!this.#isExpired) this.#onEnd()
   }
 
   #expire() {
     this.#isExpired = true
     // Nobody waits for the answer anymore, so a shutdown doesn't either.
-    this.#tasks.end()
+    this.#onEnd()
     this.#abort()
   }
 

@@ -118,7 +118,7 @@ declare namespace Gossip {
     serve<M = Record<string, unknown>>(pattern: Pattern, handler: Handler<M>, options?: Abortable): Promise<void>
     /**
      * Stops serving a pattern. Resolves once its calls are answered, or after `timeout` (default:
-     * 30000), so its own handler must not await this.
+     * 25000), so its own handler must not await this.
      */
     withdraw(pattern: Pattern, options?: WaitOptions): Promise<void>
 
@@ -139,7 +139,7 @@ declare namespace Gossip {
 
     /**
      * Withdraws all patterns, and waits for running handlers and outgoing calls until `timeout`
-     * (default: 30000) or `signal` cuts that short. Then it ends all streams; a started node leaves
+     * (default: 25000) or `signal` cuts that short. Then it ends all streams; a started node leaves
      * the cluster, and an attached one detaches. A handler must not await this.
      *
      * A started node rejects with `not_replicated` if a shared key that it wrote hasn't reached any

@@ -115,6 +115,10 @@ class Tasks {
   #count = 0
   #waiters = new Waiters()
 
+  get count() {
+    return this.#count
+  }
+
   get isIdle() {
     return this.#count === 0
   }

@@ -76,7 +76,7 @@ spec:
           labelSelector:
             matchLabels:
               app.kubernetes.io/name: grapevine
-      # On SIGTERM the agent leaves the cluster, which takes up to 30 s.
+      # On SIGTERM the agent finishes its calls and leaves, which takes up to 30 s.
       terminationGracePeriodSeconds: 40
       securityContext:
         runAsNonRoot: true

@@ -12,9 +12,9 @@ use crate::protocol::{Core, Phase};
 
 /// How long a node that is dropped waits for peers that don't answer.
 const DROP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long calls get to finish if the application hasn't chosen a timeout: a second for those that
-/// are queued to start, and three more to run.
-pub const DRAIN_TIME: Duration = Duration::from_secs(4);
+/// How long calls get to finish if the application hasn't chosen a timeout. It covers a call with
+/// the default timeout, and fits within the 30 seconds that Kubernetes allows.
+pub const DRAIN_TIME: Duration = Duration::from_secs(25);
 /// The most time that is set aside for what follows the drain.
 const AFTER_DRAIN: Duration = Duration::from_secs(1);
 /// Not everything that a leave waits for is an event, so it has to poll.
@@ -26,12 +26,12 @@ pub trait Drain: Send + Sync {
     /// Stops accepting new calls, without blocking.
     fn begin(&self);
     /// Waits up to `timeout` for the accepted calls, and closes the service.
-    fn finish(&self, timeout: Duration, limit: Limit);
+    fn finish(&self, timeout: Duration);
 }
 
 /// What the time that is given to a leave means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Limit {
+enum Limit {
     /// The application has chosen it.
     Hard,
     /// It is a default, which is extended while the leave is making progress.
@@ -73,8 +73,9 @@ impl Node {
         self.inner.leave(timeout, Limit::Hard)
     }
 
-    /// Like [`Node::leave`], but goes on after `patience` while peers are still fetching this
-    /// node's data. It is for leaves whose timeout the application hasn't chosen. Not public API.
+    /// Like [`Node::leave`], but gives calls 25 seconds, and goes on after `patience` while peers
+    /// are still fetching this node's data. It is for leaves whose timeout the application hasn't
+    /// chosen. Not public API.
     #[doc(hidden)]
     pub fn leave_patiently(&self, patience: Duration) -> Result<(), Error> {
         self.inner.leave(patience, Limit::Soft)
@@ -128,12 +129,12 @@ impl Inner {
         let reserve = AFTER_DRAIN.min(if limit == Limit::Hard { timeout / 4 } else { timeout });
         let time_for_calls = match limit {
             Limit::Hard => timeout - reserve,
-            Limit::Soft => (timeout - reserve).max(DRAIN_TIME),
+            Limit::Soft => DRAIN_TIME,
         };
         self.begin_draining();
         let mut elapsed = Duration::ZERO;
         for service in self.services() {
-            service.finish(time_for_calls.saturating_sub(elapsed), limit);
+            service.finish(time_for_calls.saturating_sub(elapsed));
             elapsed = now() - start;
         }
         timeout.saturating_sub(elapsed).max(reserve)

@@ -16,7 +16,7 @@ use crate::boundary::{Problem, STEP, duration, run, text, texts};
 use crate::handles::{Handle, borrow, free, give};
 use crate::logging::prepare_with_log;
 
-/// How long a leave without a timeout waits for calls, and for members that don't answer.
+/// How long a leave without a timeout waits for members that don't answer.
 const LEAVING_TIME: Duration = Duration::from_secs(60);
 /// How long `gv_close` waits for members that don't answer.
 const CLOSING_TIME: Duration = Duration::from_secs(1);

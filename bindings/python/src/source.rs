@@ -109,6 +109,11 @@ impl Source {
         self.with_inbox(|inbox| inbox.withdraw(None, Duration::ZERO))
     }
 
+    /// Gives back the unread calls that another provider could take.
+    fn fail_over(&self) -> Result<()> {
+        self.with_inbox(Inbox::fail_over)
+    }
+
     /// Whether to give this call back, if its handler hasn't started.
     fn should_fail_over(&self, call: u64) -> bool {
         let context = self.with_inbox(|inbox| inbox.context(call)).ok().flatten();

@@ -810,9 +810,9 @@ pub struct AgentArgs {
     /// `info`. After a burst of 100, the limit for each kind of write is one a second.
     #[arg(long, env = "GRAPEVINE_LOG_SHARED_WRITES", value_parser = FalseyValueParser::new())]
     pub log_shared_writes: bool,
-    /// The time limit for leaving the cluster, up to 1h [default: one interval, clamped to between
-    /// 5s and 30s, and longer while peers are still fetching the agent's data]. Before leaving, the
-    /// agent gives calls in progress 3s to finish, or this long if you set a longer time.
+    /// The time limit for calls in progress to finish, and then again for leaving the cluster, up
+    /// to 1h [default: 25s for calls; for leaving, one interval, clamped to between 5s and 30s, and
+    /// longer while peers are still fetching the agent's data].
     #[arg(
         long,
         env = "GRAPEVINE_LEAVE_TIMEOUT",

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine::support::{DRAIN_TIME, Drain, Limit, Listener};
+use grapevine::support::{DRAIN_TIME, Drain, Listener};
 use grapevine::{Error, Node, Subscription};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::error::{ActError, Failure};
 use crate::lock::MutexGuard;
 use crate::message::IntoMessage;
-use crate::pattern::{IntoPattern, Pattern};
+use crate::pattern::{self, IntoPattern, Pattern};
 use crate::runtime::Runtime;
 use crate::seneca::Mode;
 use crate::server::{Connections, Server, ServerKind};
@@ -37,13 +37,15 @@ const STARTING_TIME: Duration = Duration::from_secs(1);
 const REFUSING_TIME: Duration = Duration::from_millis(200);
 /// A draining service refuses the calls in an inbox that has gone unread for this long.
 const UNREAD_TIME: Duration = Duration::from_secs(1);
+/// A drain that takes this long says what it is waiting for.
+const SLOW_DRAIN: Duration = Duration::from_secs(3);
 /// How often a draining service checks whether it is done.
 const DRAIN_PERIOD: Duration = Duration::from_millis(10);
 
 /// A running service, which offers actions to the cluster and calls actions on other nodes.
 ///
 /// Clone the handle to use the service from other threads. When its last handle is dropped, the
-/// service [drains](Service::drain) for up to four seconds, and closes. A handler that captures a
+/// service [drains](Service::drain) for up to 25 seconds, and closes. A handler that captures a
 /// handle keeps its own service open, so in that case call [`Service::leave`] explicitly.
 #[derive(Clone)]
 #[must_use = "the service closes when its last handle is dropped"]
@@ -425,13 +427,7 @@ impl Service {
     /// # Ok::<(), grapevine::Error>(())
     /// ```
     pub fn drain(&self, timeout: Duration) -> bool {
-        self.drain_with(timeout, Limit::Hard)
-    }
-
-    /// Like [`Service::drain`], for a timeout that may just be a default. Not public API.
-    #[doc(hidden)]
-    pub fn drain_with(&self, timeout: Duration, limit: Limit) -> bool {
-        self.inner.drain(timeout, limit)
+        self.inner.drain(timeout)
     }
 
     /// Whether the service has closed, and so no longer knows any providers. Not public API.
@@ -483,7 +479,7 @@ impl Drop for Inner {
         let may_wait = self.runtime.node.ensure_running().is_ok() && !sync::thread::panicking();
         // The last handle may belong to a handler, whose call would never end.
         if may_wait && !threads::is_worker() && self.is_busy() {
-            self.drain(DRAIN_TIME, Limit::Soft);
+            self.drain(DRAIN_TIME);
         }
         self.close();
     }
@@ -497,32 +493,33 @@ impl Drain for Inner {
         }
     }
 
-    fn finish(&self, timeout: Duration, limit: Limit) {
-        self.drain(timeout, limit);
+    fn finish(&self, timeout: Duration) {
+        self.drain(timeout);
     }
 }
 
 impl Inner {
-    fn drain(&self, timeout: Duration, limit: Limit) -> bool {
+    fn drain(&self, timeout: Duration) -> bool {
         if self.is_forked() {
             return false;
         }
         self.begin();
         let work = &self.runtime.work;
         if let Some(context) = Context::current().filter(|context| context.is_part_of(work)) {
-            return self.wait_while(timeout, limit, || work.calls().incoming > context.own_calls());
+            return self.wait_while(timeout, || work.calls().incoming > context.own_calls());
         }
-        let is_drained = self.wait_while(timeout, limit, || self.is_busy());
+        let is_drained = self.wait_while(timeout, || self.is_busy());
         self.close();
         is_drained
     }
 
     /// Waits for the calls in progress, and returns whether they have all finished.
-    fn wait_while(&self, timeout: Duration, limit: Limit, is_busy: impl Fn() -> bool) -> bool {
+    fn wait_while(&self, timeout: Duration, is_busy: impl Fn() -> bool) -> bool {
         let runtime = &self.runtime;
         let begun = sync::now();
         let has_callers = read(&runtime.counters.requests) > 0 || self.connections.number() > 0;
         let shortest = if has_callers { WITHDRAWAL_TIME.min(timeout) } else { Duration::ZERO };
+        let mut has_explained = false;
         while !runtime.is_closed() {
             let waited = sync::now() - begun;
             if waited >= STARTING_TIME.min(timeout / 4) {
@@ -531,9 +528,7 @@ impl Inner {
             if waited >= shortest && !is_busy() {
                 return true;
             }
-            // Calls that were accepted during the drain get the same time as the earlier ones.
-            let is_extended = limit == Limit::Soft && runtime.work.has_only_late_calls();
-            if waited >= timeout.saturating_mul(if is_extended { 2 } else { 1 }) {
+            if waited >= timeout {
                 let Calls { incoming, outgoing } = runtime.work.calls();
                 log::warn!(
                     "{incoming} incoming and {outgoing} outgoing calls or messages were still in \
@@ -542,9 +537,22 @@ impl Inner {
                 );
                 return false;
             }
+            if waited >= SLOW_DRAIN && !has_explained {
+                has_explained = true;
+                self.explain_wait(timeout - waited);
+            }
             let _ = runtime.ended.recv_timeout(DRAIN_PERIOD);
         }
         !is_busy()
+    }
+
+    fn explain_wait(&self, time_left: Duration) {
+        let Calls { incoming, outgoing } = self.runtime.work.calls();
+        log::warn!(
+            "waiting up to {time_left:.0?} more for {incoming} incoming and {outgoing} outgoing \
+             calls or messages before stopping; the busy actions are {}",
+            pattern::listed(&self.runtime.actions.busy())
+        );
     }
 
     /// Gives back the calls that haven't started, although the drain has `waited` this long.

@@ -210,6 +210,12 @@ impl Inbox {
         self.queue.wait_for_recalls()
     }
 
+    /// Gives back the unread calls that another provider could take. Not public API.
+    #[doc(hidden)]
+    pub fn fail_over(&self) {
+        self.queue.give_back_unread(|call| !call.must_run());
+    }
+
     /// Waits until the calls for `pattern`, or all calls, are answered, and returns how many are
     /// left. Not public API.
     #[doc(hidden)]

@@ -125,11 +125,6 @@ impl Work {
         self.0.lock().all
     }
 
-    /// Whether all the calls from before [`Phase::Finishing`] have ended.
-    pub(crate) fn has_only_late_calls(&self) -> bool {
-        self.0.lock().early.is_empty()
-    }
-
     /// The least need that still keeps a call in its queue.
     pub(crate) fn required_need(&self) -> Need {
         let state = self.0.lock();

@@ -9,7 +9,6 @@ import math
 import os
 import sys
 import threading
-import time
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Callable, NoReturn, TypeVar, Union
@@ -18,16 +17,7 @@ from . import _agent, _forks, _native
 from ._log import log
 from ._options import CallOptions, SendOptions, Settings
 from ._order import Order
-from ._serving import (
-    DRAIN_STEP,
-    QUEUE_STEP,
-    Call,
-    Calls,
-    current_call,
-    drain,
-    warn_if_blocking,
-    warn_if_cut_off,
-)
+from ._serving import DRAIN_TIME, Call, Calls, Drain, current_call, warn_if_blocking
 from ._sharing import SharedKeys, Topic
 from ._streams import Events, Pending, Waitable, Watch
 from ._types import Answer, Entry, Error, Member, Service
@@ -42,6 +32,9 @@ if TYPE_CHECKING:
 Pattern = Union[str, Mapping[str, Any]]
 Message = Union[Mapping[str, Any], None]
 Opened = TypeVar("Opened", bound=Waitable)
+
+# How long a leave without a timeout waits for members that don't answer.
+PATIENCE_MS = 5000
 
 # A node runs until it is closed, like a thread, even if nothing refers to it.
 _open: set[Node] = set()
@@ -449,7 +442,8 @@ class Node:
         several times, by one process or by several attached ones, each call goes to the least busy
         offer.
         """
-        return self._keep(Calls(self._member.offer(self._pattern(pattern)), self._call_dumps))
+        text = self._pattern(pattern)
+        return self._keep(Calls(self._member.offer(text), text, self._call_dumps))
 
     def serve(
         self,
@@ -500,8 +494,8 @@ class Node:
         The node stops being ready at once, and new calls fail with "stopped" unless a handler may
         depend on them. Calls that haven't started within a second fail over.
 
-        Without a `timeout`, it waits for up to 5 seconds, and beyond that for as long as other
-        members are still fetching this node's data.
+        Without a `timeout`, calls get 25 seconds. It waits up to 5 seconds for members that don't
+        answer, and for as long as others are still fetching this node's data.
 
         Fails with "not_replicated" if a shared key that this node wrote hasn't reached any other
         member, with "not_saved" if the last save to `data_dir` failed, or with "leave_unconfirmed"
@@ -517,36 +511,24 @@ class Node:
         await run_async(self._leave(timeout))
 
     def _leave(self, timeout: float | None) -> Steps[None]:
-        is_default = timeout is None
-        if timeout is None:
-            timeout = 5
-        left = milliseconds(timeout)
+        left = PATIENCE_MS if timeout is None else milliseconds(timeout)
         if isinstance(self._member, _native.Member):
-            leaving = LastingReply(self._member.leave(left, is_default=is_default))
+            leaving = LastingReply(self._member.leave(left, is_default=timeout is None))
             leaving.listen(lambda: _open.discard(self))
             try:
                 yield leaving
             finally:
                 log.flush()
             return
-        begun = time.monotonic()
-        end = begun + timeout
+        if timeout is None:
+            timeout = DRAIN_TIME
         try:
             self._member.enter(_agent.Phase.DRAINING)
-            offers = self._offers()
-            unanswered = yield from drain(offers, min(_agent.STARTING_TIME, timeout / 4))
-            while unanswered and time.monotonic() < end:
-                for calls in offers:
-                    calls._source.fail_over()
-                if is_default and not self._member.has_early_calls():
-                    # Calls that began during the drain get the same time as the earlier ones.
-                    end = begun + 2 * timeout
-                unanswered = yield from drain(offers, min(QUEUE_STEP, end - time.monotonic()))
-            warn_if_cut_off(unanswered, end - begun)
+            drain = Drain(self._offers(), timeout)
+            yield from drain.finish_incoming(min(_agent.STARTING_TIME, timeout / 4))
             for phase in _agent.Phase.DRAINING, _agent.Phase.HANDING_OVER:
                 self._member.enter(phase)
-                while self._member.is_busy() and time.monotonic() < end:
-                    yield DRAIN_STEP
+                yield from drain.finish_outgoing(self._member.is_busy)
         finally:
             self.stop()
 

@@ -24,6 +24,12 @@ from ._waiting import STEP, Steps, run, run_async, start_thread, suppress_end
 if TYPE_CHECKING:
     import asyncio
 
+# By default, a stop gives calls this many seconds.
+DRAIN_TIME = 25
+# A stop that takes this long says what it is waiting for.
+SLOW_DRAIN = 3
+# How long the queued calls of an offer that is being closed may still start.
+BACKLOG_TIME = 5
 # How often to check whether all calls have been answered.
 DRAIN_STEP = 0.01
 # How often a call that waits for a task checks whether the node is stopping.
@@ -109,8 +115,9 @@ class Call:
 class Calls(Stream[Call]):
     """A stream of calls to an action that you offer. Calls past their deadline are skipped."""
 
-    def __init__(self, source: Any, dumps: Callable[[Any], str]) -> None:
+    def __init__(self, source: Any, pattern: str, dumps: Callable[[Any], str]) -> None:
         super().__init__(source)
+        self._pattern = pattern
         self._dumps = dumps
         self._tasks: Tasks | None = None
 
@@ -136,12 +143,15 @@ class Calls(Stream[Call]):
         """
         return run(self._withdraw(0))
 
-    def close(self, timeout: float = 5) -> None:
-        """Withdraws the offer, and waits up to `timeout` for accepted calls to be answered."""
+    def close(self, timeout: float = DRAIN_TIME) -> None:
+        """Withdraws the offer, and waits up to `timeout` for accepted calls to be answered.
+
+        Calls that haven't started within five seconds fail over.
+        """
         warn_if_blocking([self])
         run(self._close(timeout))
 
-    async def close_async(self, timeout: float = 5) -> None:
+    async def close_async(self, timeout: float = DRAIN_TIME) -> None:
         """`close` for asyncio. The loop keeps running, so that async handlers can finish."""
         await run_async(self._close(timeout))
 
@@ -170,7 +180,7 @@ class Calls(Stream[Call]):
     def _close(self, timeout: float) -> Steps[None]:
         try:
             if timeout > 0:
-                warn_if_cut_off((yield from drain([self], timeout)), timeout)
+                yield from Drain([self], timeout).finish_incoming(BACKLOG_TIME)
         finally:
             self._close_now()
 
@@ -311,7 +321,49 @@ class Tasks:
         task.add_done_callback(finish)
 
 
-def drain(offers: Sequence[Calls], timeout: float) -> Steps[int]:
+class Drain:
+    """The waits of a node or an offer that is stopping, which share one timeout."""
+
+    def __init__(self, offers: Sequence[Calls], timeout: float) -> None:
+        self._offers = offers
+        self._timeout = timeout
+        self._begun = time.monotonic()
+        self._has_explained = False
+
+    def finish_incoming(self, starting_time: float) -> Steps[None]:
+        """Waits for the accepted calls. Those still queued after `starting_time` fail over."""
+        step = min(starting_time, SLOW_DRAIN)
+        while left := (yield from _withdraw_all(self._offers, min(step, self._time_left()))):
+            step = QUEUE_STEP
+            if self._time_left() <= 0:
+                text = "%d calls unanswered after %g s; allow more time to leave"
+                return log.warning(text, left, self._timeout)
+            busy = [calls for calls in self._offers if calls._waiting()]
+            if self._waited() >= starting_time:
+                for calls in busy:
+                    with contextlib.suppress(Error):
+                        calls._source.fail_over()
+            self._explain(f"{left} incoming calls to {[calls._pattern for calls in busy]}")
+
+    def finish_outgoing(self, is_busy: Callable[[], bool]) -> Steps[None]:
+        while is_busy() and self._time_left() > 0:
+            self._explain("this application's own calls, writes or messages")
+            yield DRAIN_STEP
+
+    def _waited(self) -> float:
+        return time.monotonic() - self._begun
+
+    def _time_left(self) -> float:
+        return self._timeout - self._waited()
+
+    def _explain(self, awaited: str) -> None:
+        if self._waited() >= SLOW_DRAIN and not self._has_explained:
+            self._has_explained = True
+            text = "waiting up to %.0f s more for %s before stopping"
+            log.warning(text, self._time_left(), awaited)
+
+
+def _withdraw_all(offers: Sequence[Calls], timeout: float) -> Steps[int]:
     """Withdraws offers, waits for the calls that they have accepted, and returns how many are left.
 
     Until the offers are closed, the agent still sends them the calls that this node's handlers
@@ -330,11 +382,6 @@ def drain(offers: Sequence[Calls], timeout: float) -> Steps[int]:
             yield DRAIN_STEP
         left += max(calls._waiting() - own, 0)
     return left
-
-
-def warn_if_cut_off(left: int, timeout: float) -> None:
-    if left:
-        log.warning("%d calls unanswered after %g s; allow more time to leave", left, timeout)
 
 
 def warn_if_blocking(offers: Sequence[Calls]) -> None:

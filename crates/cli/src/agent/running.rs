@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, after, never};
-use grapevine::support::{DRAIN_TIME, Limit, log_lost_writes};
+use grapevine::support::{DRAIN_TIME, log_lost_writes};
 use grapevine::{Error, Node, SharedKeys};
 use grapevine_embed::settings::Settings;
 use grapevine_service::Service;
@@ -41,8 +41,6 @@ pub struct Agent {
     leave_timeout: Option<Duration>,
     /// Applies if there is no `leave_timeout`.
     leave_patience: Duration,
-    /// How long calls in progress get to finish at shutdown.
-    finish_time: Duration,
     /// The timeout of calls that don't specify one.
     pub call_timeout: Duration,
     /// Set once a request has found that the node has joined.
@@ -132,7 +130,6 @@ impl Agent {
             control: setup.control,
             leave_timeout: args.leave_timeout,
             leave_patience: setup.leave_patience,
-            finish_time: args.leave_timeout.unwrap_or_default().max(DRAIN_TIME),
             call_timeout: settings.service.timeout,
             joined: AtomicBool::new(false),
             end: setup.end,
@@ -220,16 +217,15 @@ impl Agent {
         left
     }
 
-    /// Withdraws all actions, and waits up to `finish_time` for calls in progress.
+    /// Withdraws all actions, and waits for calls in progress.
     pub fn finish_calls(&self) {
-        let limit = if self.leave_timeout.is_some() { Limit::Hard } else { Limit::Soft };
-        self.drain(self.finish_time, limit);
+        self.drain(self.leave_timeout.unwrap_or(DRAIN_TIME));
     }
 
     /// Begins to leave, and waits up to `timeout` for calls in progress.
-    pub fn drain(&self, timeout: Duration, limit: Limit) {
+    pub fn drain(&self, timeout: Duration) {
         self.node.begin_leaving();
-        if self.node.ensure_running().is_ok() && !self.service.drain_with(timeout, limit) {
+        if self.node.ensure_running().is_ok() && !self.service.drain(timeout) {
             self.kill_commands();
         }
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
 use grapevine::Topic;
-use grapevine::support::{Limit, hang_up};
+use grapevine::support::hang_up;
 use grapevine_service::log_limited;
 use grapevine_service::logging::SLOW;
 use log::Level;
@@ -467,7 +467,7 @@ impl Session {
         let share = self.begin_leaving()?;
         self.owes_leave |= share.is_none();
         self.reply_later("drain", id, share, move |agent| {
-            agent.drain(timeout, Limit::Hard);
+            agent.drain(timeout);
             Ok(Reply::Done {})
         })
     }

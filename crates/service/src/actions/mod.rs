@@ -261,6 +261,13 @@ impl Actions {
         patterns
     }
 
+    /// Returns the patterns whose actions are handling a call.
+    pub(crate) fn busy(&self) -> Vec<Pattern> {
+        let matcher = self.matcher.lock();
+        let busy = matcher.iter().filter(|(_, action)| action.pool.is_busy());
+        busy.map(|(pattern, _)| pattern.clone()).collect()
+    }
+
     pub(crate) fn clear(&self) {
         // Drop the handlers after the lock is released.
         let removed = std::mem::take(&mut *self.matcher.lock());

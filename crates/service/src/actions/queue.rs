@@ -323,20 +323,26 @@ impl Queue {
     /// Gives back the calls that [should fail over](Context::should_fail_over), or recalls them if
     /// they have been read.
     pub(crate) fn fail_over(&self) {
+        self.give_back_unread(Context::should_fail_over);
         let mut calls = self.calls.lock();
-        for call in std::mem::take(&mut calls.unread) {
-            if !call.context.should_fail_over() {
-                calls.unread.push_back(call);
-            } else if let Some(waiting) = calls.waiting.remove(&call.context.id()) {
-                let _ = waiting.answer.try_send(Err(gone_before()));
-            }
-        }
         let Calls { waiting, recalls, .. } = &mut *calls;
         for (id, call) in waiting {
             if !call.is_recalled && call.context.should_fail_over() {
                 call.is_recalled = true;
                 recalls.push(*id);
                 self.changed.notify_all();
+            }
+        }
+    }
+
+    /// Refuses some of the unread calls as not run.
+    pub(crate) fn give_back_unread(&self, is_given_back: impl Fn(&Context) -> bool) {
+        let mut calls = self.calls.lock();
+        for call in std::mem::take(&mut calls.unread) {
+            if !is_given_back(&call.context) {
+                calls.unread.push_back(call);
+            } else if let Some(waiting) = calls.waiting.remove(&call.context.id()) {
+                let _ = waiting.answer.try_send(Err(gone_before()));
             }
         }
         self.signal(&calls);

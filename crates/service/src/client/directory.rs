@@ -19,9 +19,9 @@ use crate::logging::log_limited;
 use crate::net::budget::MemoryBudget;
 use crate::net::encryption::Keys;
 use crate::outliers::{self, Health, Record};
-use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::Matcher;
+use crate::pattern::{self, Pattern};
 use crate::stats::{Counters, ProviderStats};
 use crate::sync::{self, AtomicBool, Ordering};
 use crate::threads::{self, CLOSING_TIME};
@@ -32,8 +32,6 @@ pub(crate) const EXTENSION: &str = "service";
 pub(crate) const KEY: &str = "grapevine/service";
 /// The number of patterns that one node can publish.
 pub(crate) const PATTERNS: usize = 1_024;
-/// How many of them a log line shows.
-const LOGGED_PATTERNS: usize = 8;
 
 /// The value stored under [`KEY`].
 #[derive(Serialize, Deserialize)]
@@ -412,11 +410,9 @@ impl Directory {
         log_limited!(
             Level::Debug,
             known.provider.addr,
-            "{} gets no more calls for {:?}, because {}",
+            "{} gets no more calls for {}, because {}",
             known.provider,
-            Vec::from_iter(
-                known.info.patterns.iter().take(LOGGED_PATTERNS).map(Pattern::to_string)
-            ),
+            pattern::listed(&known.info.patterns),
             reason.as_str()
         );
         known.provider.retire(reason);

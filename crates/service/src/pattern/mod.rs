@@ -22,6 +22,8 @@ pub(crate) const MAX_PAIRS: usize = 64;
 pub(crate) const MAX_KEY_BYTES: usize = 256;
 /// The maximum length of a value in a pattern, in bytes.
 pub(crate) const MAX_VALUE_BYTES: usize = 256;
+/// How many patterns a log line shows.
+const MAX_LISTED: usize = 8;
 
 /// The keys and values that a message must contain to match an action.
 ///
@@ -134,6 +136,15 @@ impl Pattern {
 impl Compared for Pattern {
     fn compared(&self, key: &str) -> Option<Cow<'_, str>> {
         self.pairs().find(|(own, _)| *own == key).map(|(_, value)| value.into())
+    }
+}
+
+/// Formats a list of patterns for the log.
+pub(crate) fn listed(patterns: &[Pattern]) -> String {
+    let shown: Vec<String> = patterns.iter().take(MAX_LISTED).map(Pattern::to_string).collect();
+    match patterns.len() - shown.len() {
+        0 => format!("{shown:?}"),
+        more => format!("{shown:?} and {more} more"),
     }
 }
 

@@ -79,6 +79,11 @@ fn a_dropped_service_releases_its_threads_and_descriptors() {
             provider.close();
             provider.close();
             caller.close();
+        } else if round == 2 {
+            assert!(!provider.drain(ms(50)));
+        } else {
+            gate.let_one_end();
+            assert_eq!(idle[1].line().unwrap()["id"], "x/1");
         }
         let nodes = [
             caller.node().subscribe(EventFilter::all()),

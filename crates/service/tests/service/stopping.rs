@@ -311,21 +311,13 @@ fn handler_that_starts_early_in_a_drain_can_call_without_a_context() {
 }
 
 #[test]
-fn default_timeout_allows_for_a_call_that_began_during_the_drain() {
+#[ignore = "slow"]
+fn dropped_service_waits_longer_than_a_call_can_take_but_not_forever() {
     let _others = with_others();
-    let service = first(server().workers(1));
-    let [early, late] = ["step:early", "step:late"].map(|it| Gate::new(&service, it));
-    service.call("step:early").tell().unwrap();
-    thread::scope(|scope| {
-        let queued = scope.spawn(|| service.act::<Value>("step:early"));
-        until("it waits", || service.stats().queue == 1);
-        let begun = Instant::now();
-        let drained = scope.spawn(|| service.drain_with(ms(2000), grapevine::support::Limit::Soft));
-        assert_eq!(queued.join().unwrap(), Err(ActError::Stopped));
-        service.call("step:late").tell().unwrap();
-        early.open();
-        assert!(!drained.join().unwrap());
-        assert!(begun.elapsed() >= ms(4000));
-    });
-    late.open();
+    let service = first(server());
+    let _hung = Gate::new(&service, "a:1");
+    service.call("a:1").tell().unwrap();
+    let begun = Instant::now();
+    drop(service);
+    assert!((ms(25_000)..ms(50_000)).contains(&begun.elapsed()), "{:?}", begun.elapsed());
 }

@@ -22,13 +22,14 @@ use crate::harness::{Agent, Conversation, LONG, lines, quoted, skip, until};
 #[ignore = "slow"]
 fn pending_call_fails_when_the_agent_ends() {
     for args in [&[][..], &["--listen", "127.0.0.1:0"]] {
-        let agent = Agent::start(args);
+        let agent = Agent::start(&[args, &["--leave-timeout", "4s"]].concat());
         let (mut program, mut talk) = (agent.connect(), agent.connect());
         serve(&mut program, "a:1");
         talk.send(act("a:1").to_string() + "\n");
         program.event(json!({"event": "call"}));
         let ended = agent.terminate();
         assert_eq!(ended.status, Some(0));
+        assert!(ended.err.contains(r#"the busy actions are ["a:1"]"#), "{ended:?}");
         assert!(ended.err.contains("were dropped; raise --leave-timeout"), "{ended:?}");
         let error = refusal("connection_lost", &talk.reply());
         assert!(error.ends_with("has withdrawn it; the action may have run"), "{error}");
