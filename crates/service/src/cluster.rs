@@ -17,9 +17,7 @@ use crate::work::Phase;
 /// Publishes the patterns that other nodes can call now.
 pub(super) fn publish(runtime: &Runtime) -> Result<(), Error> {
     let Some(addr) = runtime.advertised() else { return Ok(()) };
-    let draining = runtime.work.phase() > Phase::Running;
-    if draining && runtime.work.calls().is_empty() {
-        // There is no call left that could lead back to this node.
+    if runtime.work.phase() > Phase::Running {
         runtime.withdraw();
         return Ok(());
     }
@@ -35,7 +33,7 @@ pub(super) fn publish(runtime: &Runtime) -> Result<(), Error> {
     if patterns.is_empty() {
         return extension.delete();
     }
-    extension.set(Value::encode(&Advertisement { addr: addr.to_string(), patterns, draining })?)
+    extension.set(Value::encode(&Advertisement { addr: addr.to_string(), patterns })?)
 }
 
 /// Reserves the node for a service that other nodes can call. A node can have only one.

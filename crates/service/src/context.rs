@@ -37,9 +37,6 @@ pub(super) struct Metadata {
     pub(super) pattern_keys: Option<Arc<[String]>>,
     /// This never goes on the wire.
     pub(super) need: Need,
-    /// The IDs of the other services that are waiting for this call, directly or through further
-    /// calls, separated by spaces.
-    pub(super) callers: Arc<str>,
     /// See [`Cause::Detached`](crate::work::Cause::Detached). This never goes on the wire.
     pub(super) detached_depth: u8,
     /// This never goes on the wire.
@@ -201,11 +198,10 @@ impl Context {
 
     /// The metadata of a call that the handler makes.
     pub(super) fn for_call(&self) -> Metadata {
-        let Metadata { transaction, custom, callers, detached_depth, .. } = &self.inner.metadata;
+        let Metadata { transaction, custom, detached_depth, .. } = &self.inner.metadata;
         Metadata {
             transaction: transaction.clone(),
             custom: custom.clone(),
-            callers: callers.clone(),
             detached_depth: *detached_depth,
             ..Metadata::default()
         }

@@ -74,7 +74,6 @@ impl LocalCall<'_> {
         if self.mode.is_tell() {
             // Once a message has left the pool's queue, nobody is waiting for it.
             metadata.need = Need::Certain;
-            metadata.callers = Arc::default();
         }
         let job = Job {
             queued,

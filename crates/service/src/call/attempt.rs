@@ -301,24 +301,7 @@ impl Attempt {
     /// Returns the next place to try. Providers whose connection broke come last.
     fn next_place(&self, fields: &Fields<'_>, tried: &Tried) -> Option<Place> {
         let all_tried = [tried.excluded.as_slice(), tried.broken.as_slice()].concat();
-        self.place(fields, tried, &all_tried)
-            .or_else(|| self.place(fields, tried, &tried.excluded))
-            .or_else(|| self.draining_place(fields, tried))
-    }
-
-    /// Returns a member that is draining. It still takes a nested call if it is waiting for the
-    /// handler that makes it.
-    fn draining_place(&self, fields: &Fields<'_>, tried: &Tried) -> Option<Place> {
-        if self.metadata.callers.is_empty() {
-            return None;
-        }
-        let is_eligible = |provider: &Arc<Provider>| {
-            let is_named = |to: &Name| *to == provider.name || to.as_addr() == provider.peer;
-            !tried.has_excluded(provider) && self.to.as_ref().is_none_or(is_named)
-        };
-        let draining = self.runtime.directory.draining(fields, &self.metadata.passed);
-        let provider = draining.into_iter().find(is_eligible)?;
-        Some(Place::Remote(Offer { provider, record: Record::default() }))
+        self.place(fields, tried, &all_tried).or_else(|| self.place(fields, tried, &tried.excluded))
     }
 
     fn place(

@@ -408,9 +408,6 @@ impl<'a> Call<'a> {
         if !permit.is_early() && (options.detached || mode.is_tell()) {
             metadata.detached_depth = metadata.detached_depth.saturating_add(1);
         }
-        if options.detached {
-            metadata.callers = Arc::default();
-        }
         let attempt = Attempt {
             runtime: runtime.clone(),
             permit,

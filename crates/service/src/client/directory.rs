@@ -39,9 +39,6 @@ pub(crate) struct Advertisement {
     /// The address at which the node accepts calls, `ADDRESS:PORT`.
     pub(crate) addr: String,
     pub(crate) patterns: Vec<String>,
-    /// Whether the node only takes the calls that its own calls lead to.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) draining: bool,
 }
 
 /// The actions offered by one node, or by a service outside the cluster.
@@ -129,8 +126,6 @@ struct State {
     closed: bool,
     matcher: Matcher<Vec<Offer>>,
     known: BTreeMap<Source, Known>,
-    /// The members that have withdrawn their actions, but still have calls in progress.
-    draining: BTreeMap<PeerAddr, Draining>,
     rng: Rng,
 }
 
@@ -182,17 +177,6 @@ struct Known {
     generation: u64,
     /// The published value, as received.
     value: Option<Value>,
-}
-
-struct Draining {
-    provider: Arc<Provider>,
-    patterns: Vec<Pattern>,
-}
-
-impl Drop for Draining {
-    fn drop(&mut self) {
-        self.provider.retire(Retired::Withdrawn);
-    }
 }
 
 impl Known {
@@ -250,7 +234,6 @@ impl Directory {
             closed: false,
             matcher: Matcher::new(),
             known: BTreeMap::new(),
-            draining: BTreeMap::new(),
             rng: Rng::with_seed(sync::unpredictable()),
         };
         let directory = Directory {
@@ -306,7 +289,6 @@ impl Directory {
                 peers.push(*peer);
             }
         }
-        peers.extend(self.state.lock().draining.keys());
         for peer in peers {
             self.refresh(node, peer);
         }
@@ -330,7 +312,6 @@ impl Directory {
         if state.closed {
             return;
         }
-        state.draining.remove(&peer);
         let source = Source::Node(peer);
         let Some((generation, is_near, zone)) = live else {
             self.withdraw(state, &source, Retired::Gone);
@@ -360,7 +341,6 @@ impl Directory {
             return;
         }
         let published = value.decode::<Advertisement>().map_err(|error| error.to_string());
-        let is_draining = published.as_ref().is_ok_and(|published| published.draining);
         let (addr, patterns) = match published.and_then(|published| read(peer, &published)) {
             Ok(published) => published,
             Err(problem) => {
@@ -373,12 +353,6 @@ impl Directory {
                 return;
             }
         };
-        if is_draining {
-            let provider = Arc::new(Provider::new(&addr, Some(&member), &self.common));
-            state.draining.insert(peer, Draining { provider, patterns });
-            self.withdraw(state, &source, Retired::Withdrawn);
-            return;
-        }
         let info = ServiceInfo { peer: Some(peer), name: Some(name), addr, patterns };
         let before = state.remove(&source);
         let event = match &before {
@@ -479,18 +453,6 @@ impl Directory {
         if has_action { Some(known.provider.clone()) } else { None }
     }
 
-    /// Returns the draining members that have an action for a message.
-    pub(crate) fn draining(
-        &self,
-        message: &impl Compared,
-        passed: &[Pattern],
-    ) -> Vec<Arc<Provider>> {
-        let state = self.state.lock();
-        let matches = |pattern: &Pattern| pattern.accepts(message) && !passed.contains(pattern);
-        let members = state.draining.values().filter(|it| it.patterns.iter().any(matches));
-        members.map(|member| member.provider.clone()).collect()
-    }
-
     /// Returns every provider that has an action for a message.
     pub(crate) fn all(&self, message: &impl Compared, passed: &[Pattern]) -> Vec<Arc<Provider>> {
         let state = self.state.lock();
@@ -579,7 +541,6 @@ impl Directory {
         let mut state = self.state.lock();
         state.closed = true;
         state.matcher = Matcher::new();
-        state.draining.clear();
         let known = std::mem::take(&mut state.known);
         let mut subscribers = self.subscribers.lock();
         subscribers.publish(&ServiceEvent::Stopped);

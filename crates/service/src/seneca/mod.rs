@@ -29,8 +29,6 @@ const TIME_BYTES: usize = 32;
 
 /// The maximum number of patterns whose actions passed a call on.
 const MAX_PASSED: usize = 64;
-/// The maximum number of waiting services that a nested call names.
-const MAX_CALLERS: usize = 16;
 /// The maximum length of a transaction ID that is passed on, in bytes.
 const MAX_TRANSACTION_BYTES: usize = 64;
 
@@ -107,7 +105,6 @@ pub(crate) struct Request<'a> {
     act: &'a str,
     passed: Option<&'a str>,
     pattern_keys: Option<&'a str>,
-    callers: Option<&'a str>,
 }
 
 /// The request fields that the response echoes, as JSON.
@@ -149,11 +146,6 @@ fn is_number(text: &str) -> bool {
 fn is_plain(id: &str) -> bool {
     (1..=MAX_TRANSACTION_BYTES).contains(&id.len())
         && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
-}
-
-/// The random part of a service's name.
-fn id_of(instance: &str) -> &str {
-    instance.split_once('/').map_or(instance, |(id, _)| id)
 }
 
 /// Removes the quotes of a JSON string.
@@ -273,7 +265,6 @@ impl<'a> Request<'a> {
             act,
             passed: line.get("passed"),
             pattern_keys: line.get("pattern_keys"),
-            callers: line.get("callers").and_then(unquoted),
         })
     }
 
@@ -299,25 +290,8 @@ impl<'a> Request<'a> {
             custom: custom.map(Into::into),
             passed,
             pattern_keys: pattern_keys.map(checked_pattern_keys).transpose()?,
-            callers: self.waiting_callers().into(),
             ..Metadata::default()
         })
-    }
-
-    /// Whether the service with this name is waiting for the handler that has sent this request.
-    pub(crate) fn is_awaited_by(&self, instance: &str) -> bool {
-        self.callers.unwrap_or_default().split(' ').any(|caller| caller == id_of(instance))
-    }
-
-    /// The IDs of the services that wait for this request's handler, nearest first.
-    fn waiting_callers(&self) -> String {
-        if !self.sync || self.mode.is_tell() {
-            return String::new();
-        }
-        let sender = self.envelope.origin.and_then(unquoted).map(id_of);
-        let earlier = self.callers.unwrap_or_default().split(' ');
-        let ids = sender.into_iter().chain(earlier).filter(|id| is_plain(id));
-        ids.take(MAX_CALLERS).collect::<Vec<_>>().join(" ")
     }
 }
 
@@ -343,9 +317,6 @@ pub(crate) fn request(
     let _ = write!(line, r#""],"time":{{"client_sent":{now}}},"sync":{sync},"timeout":{timeout}"#);
     if let Some(mode) = mode.and_then(Mode::as_json) {
         push(&mut line, &[r#","mode":"#, mode]);
-    }
-    if !metadata.callers.is_empty() {
-        push(&mut line, &[r#","callers":""#, &metadata.callers, "\""]);
     }
     if !passed.is_empty() {
         // Serializing strings does not fail.

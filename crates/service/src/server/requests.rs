@@ -281,7 +281,7 @@ impl<'a> Requests<'a> {
             Vec::from_iter(runtime.actions.find_open(&fields, &metadata.passed, is_open))
         };
         let action = targets.first().ok_or_else(not_found)?.action.clone();
-        let cause = self.cause_of(request);
+        let cause = if request.sync { Cause::New } else { Cause::Unconfirmed };
         if cause != Cause::New || request.mode.is_for_all() {
             metadata.need = Need::Certain;
         }
@@ -327,16 +327,6 @@ impl<'a> Requests<'a> {
         task.need = need;
         pool.run(task);
         Ok(())
-    }
-
-    fn cause_of(&self, request: &Request<'_>) -> Cause {
-        if request.is_awaited_by(&self.runtime.instance) {
-            Cause::Nested
-        } else if request.sync {
-            Cause::New
-        } else {
-            Cause::Unconfirmed
-        }
     }
 
     /// Refuses a line, echoing its ID if it is known.

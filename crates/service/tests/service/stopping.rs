@@ -86,7 +86,8 @@ fn handler_can_use_a_node_that_is_no_longer_ready() {
             scope.spawn(|| handle.act::<Value>("step:home").unwrap());
             scope.spawn(|| handle.call("step:home").context(&context).tell().unwrap());
         });
-        Ok(handle.act::<Value>("step:back")?)
+        assert_eq!(handle.act::<Value>("step:back").unwrap_err().code(), "act_not_found");
+        Ok(handle.act::<Value>("step:home")?)
     };
     leaving.add("cmd:order", order).unwrap();
     finds(&peer, "cmd:order");
@@ -97,8 +98,6 @@ fn handler_can_use_a_node_that_is_no_longer_ready() {
         scope.spawn(|| leaving.node().leave(LONG).unwrap());
         finds_offers(&peer, "step:home", 0);
         assert_eq!(leaving.node().health(), Health::Leaving);
-        let unrelated = peer.act::<Value>("step:back").unwrap_err();
-        assert_eq!(unrelated.code(), "act_not_found");
         gate.open();
         assert_eq!(by(&call.join().unwrap().unwrap()), "home");
     });
@@ -209,25 +208,6 @@ fn handler_of_a_call_to_all_drains_the_other_calls_but_not_its_own() {
     let answers = caller.call("cmd:quit").timeout(LONG).act_all::<Value>().unwrap();
     provider.close();
     assert_eq!(answers[0].result, Ok(json!([false, true])));
-}
-
-#[test]
-fn batch_in_one_transaction_does_not_count_as_nested() {
-    let _others = with_others();
-    let peer = first(server());
-    let draining = join(&peer, server());
-    let gate = Gate::new(&peer, "step:store");
-    let handle = draining.clone();
-    draining.add("step:item", move |_: Value| Ok(handle.act::<Value>("step:store")?)).unwrap();
-    finds(&draining, "step:store");
-    let mut client = Client::of(&draining);
-    client.send(&request("first/batch", &json!({"step": "item"})));
-    gate.begun();
-    draining.node().begin_leaving();
-    assert_eq!(client.ask(&request("second/batch", &json!({"step": "item"})))["not_run"], true);
-    gate.open();
-    drop(client);
-    assert!(draining.drain(LONG));
 }
 
 #[test]
