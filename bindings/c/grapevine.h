@@ -31,7 +31,7 @@
  * Times are in milliseconds. Unless noted otherwise, a negative timeout waits indefinitely, and 0
  * doesn't wait.
  *
- * Joining: Until the node has joined, a read or call that depends on other members waits up to 10
+ * Joining: Until the node has joined, a call or a read about other members waits up to 10
  * seconds, and then fails with "not_joined". Once gv_is_ready returns 1, reads never wait.
  *
  * Signals: As with poll(), a signal handler that runs on a waiting thread ends the wait, with the

@@ -94,6 +94,13 @@ impl Node {
         result
     }
 
+    /// Whether a joining node should have found a running cluster by now, but hasn't. Not public
+    /// API.
+    #[doc(hidden)]
+    pub fn is_join_overdue(&self) -> bool {
+        self.with_core(|core, now| core.is_join_overdue(now))
+    }
+
     /// Warns, once, if the application searches the cluster's state before it has arrived, without
     /// ever having waited. Reads can't fail, so the incomplete result would go unnoticed.
     pub(crate) fn warn_if_joining(&self) {

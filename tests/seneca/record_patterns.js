@@ -7,7 +7,7 @@
 //
 // writes two files, which are the same each time:
 // - patrun.jsonl: on each line a list of patterns, and then messages, each with the index of the
-//   pattern that patrun 7.3 finds. -1: none matches. -2: one matches, but patrun finds none.
+//   pattern that patrun 7.3 finds among those that match, or -1 if none does.
 // - jsonic.jsonl: on each line a text, and its value in jsonic 2.16 and in 0.2. null: it is not an
 //   object, or cannot be written as JSON.
 'use strict'
@@ -101,16 +101,11 @@ function mostSpecificFirst(a, b) {
 function recordPatrun(pool, sets, messages) {
   return Array.from({ length: sets }, () => {
     const patterns = Array.from({ length: 2 + below(7) }, () => pattern(pool)).sort(mostSpecificFirst)
-    const patrun = Patrun({ gex: true })
-    patterns.forEach((pattern, index) => patrun.add(pattern, index))
     const answers = Array.from({ length: messages }, () => {
       const sent = message(pool)
-      const found = patrun.find(sent)
-      if (found !== null) {
-        if (!matches(patterns[found], sent)) throw new Error(JSON.stringify([patterns[found], sent]))
-        return [sent, found]
-      }
-      return [sent, patterns.some((pattern) => matches(pattern, sent)) ? -2 : -1]
+      const patrun = Patrun({ gex: true })
+      patterns.forEach((pattern, index) => matches(pattern, sent) && patrun.add(pattern, index))
+      return [sent, patrun.find(sent) ?? -1]
     })
     return [patterns, ...answers]
   })

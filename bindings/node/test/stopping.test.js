@@ -2,6 +2,7 @@
 // Nodes and agents that stop while the application keeps working.
 
 const assert = require('node:assert/strict')
+const { once } = require('node:events')
 const { createServer } = require('node:net')
 const { join } = require('node:path')
 const { createInterface } = require('node:readline')
@@ -12,7 +13,7 @@ const { TIMEOUT_MS, attach, collect, defer, folder, gate, start, startAgent, unt
 const LISTEN = { listen: '127.0.0.1:0' }
 const PATIENT = { timeout: TIMEOUT_MS }
 
-test('a dedicated agent is not ready during the drain, and takes calls that come back', async (t) => {
+test("a dedicated agent is not ready during the drain, and takes only its own handlers' calls", async (t) => {
   const control = join(folder(), 'control')
   const other = await start(t, LISTEN)
   const node = await start(t, { ...LISTEN, control, seed: other.addr })
@@ -25,7 +26,8 @@ test('a dedicated agent is not ready during the drain, and takes calls that come
     await finish
     await node.shared.set('a', 1, { wait: true })
     await node.topic('news').publish(await node.shared.get('a'))
-    return node.act('cmd:there')
+    await assert.rejects(node.act('cmd:there'), { code: 'act_not_found' })
+    return node.act('cmd:back')
   })
   await Promise.all([other.waitFor('cmd:work', PATIENT), node.waitFor('cmd:there', PATIENT)])
   const call = other.act('cmd:work')
@@ -105,4 +107,16 @@ test('a busy application sees no error when its agent restarts', async (t) => {
   assert.deepEqual(messages.map(({ value }) => value), sent)
   assert.deepEqual(calls.sort((a, b) => a - b), sent)
   assert.deepEqual([await node.get('n'), await node.shared.get('n')], [sent.at(-1), sent.at(-1)])
+})
+
+test('a slow leave says what it is waiting for', async (t) => {
+  const node = await attach(t, { control: (await startAgent(t)).control })
+  const finish = gate(t)
+  await node.serve('cmd:slow', () => finish)
+  await node.tellAll('cmd:slow')
+  const left = node.leave()
+  const [{ message }] = await once(process, 'warning')
+  assert.match(message, /1 incoming and 0 outgoing.*cmd:slow/)
+  finish.open()
+  await left
 })

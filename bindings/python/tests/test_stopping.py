@@ -123,7 +123,8 @@ def test_handler_keeps_its_queued_calls_without_a_context(agent, other, gate, st
         until(lambda: sum(calls._waiting() for calls in node._offers()) == 4)
         stop = agent.process.terminate if stopping == "agent" else lambda: node.leave(LONG)
         stopped = ThreadPoolExecutor().submit(stop)
-        assert refusal(queued.result) == "withdrawn"
+        # An agent that stays offers the pattern for a while, in case another worker comes.
+        assert refusal(queued.result) == ("withdrawn" if stopping == "agent" else "act_not_found")
         gate.opened.set()
         assert running.result() == [["done"]] * 2
         stopped.result()
@@ -191,3 +192,21 @@ def test_unanswered_message_goes_to_the_next_agent_after_a_goodbye():
         ThreadPoolExecutor(1).map(be_agent, [False, True, False])
         with grapevine.attach(f"{folder}/control", LONG) as node:
             node.topic("news").publish(1)
+
+
+def test_closing_offer_finishes_a_long_call_and_gives_back_the_rest(node, other, gate, caplog):
+    calls = node.serve("cmd:slow", gate.wait, threads=1)
+    node.serve("cmd:outer", lambda call: node.act("cmd:slow"))
+    pending = [node.act_soon("cmd:slow")]
+    assert gate.entered.wait(LONG)
+    pending.append(node.act_soon("cmd:slow"))
+    until(lambda: calls._waiting() == 2)
+    other.serve("cmd:slow", lambda call: ["other"])
+    until(lambda: len(node.services()) == 2)
+    closed = ThreadPoolExecutor().submit(calls.close)
+    until(lambda: "2 incoming calls to ['cmd:slow']" in caplog.text)
+    assert node.act("cmd:outer") == ["other"]
+    assert pending[1].result() == ["other"]
+    gate.opened.set()
+    assert pending[0].result() == ["done"]
+    closed.result()

@@ -7,6 +7,7 @@ use grapevine::{
     Value,
 };
 
+use crate::actions::Action;
 use crate::client::directory::{Advertisement, EXTENSION, KEY, PATTERNS};
 use crate::config::{ServiceConfig, config};
 use crate::pattern::Pattern;
@@ -21,19 +22,26 @@ pub(super) fn publish(runtime: &Runtime) -> Result<(), Error> {
         runtime.withdraw();
         return Ok(());
     }
-    let patterns: Vec<String> = runtime.offered().iter().map(Pattern::to_string).collect();
-    if patterns.len() > PATTERNS {
+    let offered = runtime.offered();
+    if offered.len() > PATTERNS {
         let problem = format!(
             "a service can publish at most {PATTERNS} patterns; use fewer actions or `pins`"
         );
         return Err(config("pattern", problem));
     }
+    let vacant = runtime.offers_of(&runtime.actions.patterns_where(Action::is_lingering));
+    let served = offered.iter().filter(|pattern| vacant.binary_search(pattern).is_err());
+    let advertisement = Advertisement {
+        addr: addr.to_string(),
+        patterns: served.map(Pattern::to_string).collect(),
+        vacant: vacant.iter().map(Pattern::to_string).collect(),
+    };
     let extension = runtime.extension.lock();
     let Some(extension) = extension.as_ref() else { return Ok(()) };
-    if patterns.is_empty() {
+    if offered.is_empty() {
         return extension.delete();
     }
-    extension.set(Value::encode(&Advertisement { addr: addr.to_string(), patterns })?)
+    extension.set(Value::encode(&advertisement)?)
 }
 
 /// Reserves the node for a service that other nodes can call. A node can have only one.

@@ -35,6 +35,9 @@ pub(super) struct Metadata {
     pub(super) passed_here: Vec<Pattern>,
     /// The keys of the message that came from the caller's pattern, if the others are data.
     pub(super) pattern_keys: Option<Arc<[String]>>,
+    /// Whether the caller has chosen a pattern rather than a member, and so looks for another
+    /// provider if the pattern is vacant here.
+    pub(super) is_routed: bool,
     /// This never goes on the wire.
     pub(super) need: Need,
     /// See [`Cause::Detached`](crate::work::Cause::Detached). This never goes on the wire.
@@ -178,6 +181,10 @@ impl Context {
             Waiter::Collector if !self.time_left().is_zero() => 2,
             _ => 1,
         }
+    }
+
+    pub(super) fn is_routed(&self) -> bool {
+        self.inner.metadata.is_routed
     }
 
     pub(super) fn must_run(&self) -> bool {

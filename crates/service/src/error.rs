@@ -120,6 +120,14 @@ impl ActError {
         self.code() == code::WITHDRAWN && self.is_not_run()
     }
 
+    pub(crate) fn vacant() -> ActError {
+        Failure::new(code::VACANT, "the pattern has no handler here").not_run().into_error()
+    }
+
+    pub(crate) fn is_vacant(&self) -> bool {
+        self.code() == code::VACANT && self.is_not_run()
+    }
+
     /// Returns whether another provider should get the call. An invalid message hasn't run either,
     /// but it is the caller's mistake.
     pub(crate) fn should_fail_over(&self) -> bool {
@@ -146,6 +154,9 @@ pub(crate) mod code {
     pub(crate) const TOO_LARGE: &str = "message_too_large";
     pub(crate) const STOPPED: &str = "stopped";
     pub(crate) const WITHDRAWN: &str = "withdrawn";
+    /// The provider has no handler for the pattern that the caller chose. Applications never see
+    /// this.
+    pub(crate) const VACANT: &str = "pattern_vacant";
 }
 
 impl fmt::Display for ActError {

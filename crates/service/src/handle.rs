@@ -256,8 +256,9 @@ impl Service {
     /// in a tie. If several other nodes offer the action, the service picks two at random and calls
     /// the less busy one. To choose the node yourself, use [`Call::to`].
     ///
-    /// While the node is joining, a call that depends on other members waits for the join, for up
-    /// to 10 seconds of its timeout.
+    /// While the node is joining, calls wait, because another member may have a more specific
+    /// action. If it hasn't found its cluster after five intervals, it logs a warning and uses the
+    /// actions that it knows. A call without such an action fails after 10 seconds.
     ///
     /// ```no_run
     /// # use grapevine_service::Service;
@@ -551,7 +552,7 @@ impl Inner {
         log::warn!(
             "waiting up to {time_left:.0?} more for {incoming} incoming and {outgoing} outgoing \
              calls or messages before stopping; the busy actions are {}",
-            pattern::listed(&self.runtime.actions.busy())
+            pattern::listed(&self.runtime.actions.patterns_where(|action| action.pool.is_busy()))
         );
     }
 
@@ -620,6 +621,7 @@ pub(super) fn remove_action(
     let published = if removed.is_some() { cluster::publish(runtime) } else { Ok(()) };
     // Unlock before the removed handler is dropped.
     drop(publishing);
+    runtime.directory.notify_changed();
     published?;
     Ok(removed.is_some())
 }

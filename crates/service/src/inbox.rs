@@ -142,11 +142,10 @@ impl Inbox {
         self.queue.set_withdrawn(false);
         match groups.entry(pattern.clone()) {
             Entry::Occupied(group) => {
-                let was_offered = group.get().is_offered_to(None);
+                let was_vacant = group.get().is_vacant_for(None);
                 group.get().add(&self.queue, timeout);
-                if !was_offered {
-                    cluster::publish_again(self.service.runtime());
-                    self.service.runtime().directory.notify_changed();
+                if was_vacant {
+                    announce_change(self.service.runtime());
                 }
             }
             Entry::Vacant(place) => {
@@ -170,8 +169,8 @@ impl Inbox {
     /// and answer the calls that have already arrived.
     ///
     /// If no other inbox serves the pattern, it stays on offer for `linger` (at most a minute).
-    /// During that time, calls wait for a new inbox, so a server can replace its workers without
-    /// failing them.
+    /// During that time, calls go to the pattern's other providers, or else wait for a new inbox, so
+    /// a server can replace its workers without failing them.
     pub fn withdraw(&self, pattern: Option<&Pattern>, linger: Duration) {
         let drains = pattern.is_none() && self.queue.has_worker_id();
         self.leave_groups(pattern, linger, if drains { Keep::OwnCalls } else { Keep::Nothing });
@@ -188,6 +187,9 @@ impl Inbox {
             if keep == Keep::Nothing {
                 patterns.remove(pattern);
             }
+        }
+        if !withdrawn.is_empty() {
+            announce_change(self.service.runtime());
         }
         if pattern.is_none() || patterns.is_empty() {
             self.queue.set_withdrawn(true);
@@ -290,6 +292,9 @@ fn start_linger_timer(
             let _ = runtime.ended.recv_timeout(left);
         }
         remove_if_unused(&runtime, &pattern);
+        if group.is_vacant_for(None) {
+            announce_change(&runtime);
+        }
     })
 }
 
@@ -300,10 +305,13 @@ fn remove_if_unused(runtime: &Runtime, pattern: &Pattern) {
         groups.remove(pattern);
         // A closed service offers nothing anyway.
         let _ = remove_action(runtime, pattern, runtime.publishing.lock());
-    } else if !group.is_offered_to(None) {
-        // Only draining inboxes are left, which other nodes can't call.
-        cluster::publish_again(runtime);
     }
+}
+
+/// Tells other nodes, and the calls that wait here, that the inboxes have changed.
+fn announce_change(runtime: &Runtime) {
+    cluster::publish_again(runtime);
+    runtime.directory.notify_changed();
 }
 
 impl Drop for Inbox {

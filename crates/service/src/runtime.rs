@@ -181,6 +181,7 @@ impl Runtime {
         for group in self.groups.lock().values() {
             group.stop_lingering();
         }
+        self.directory.notify_changed();
     }
 
     /// Closes the service. Returns `false` if it was already closed.
@@ -197,7 +198,11 @@ impl Runtime {
 
     /// Returns the patterns that other nodes can call.
     pub(super) fn offered(&self) -> Vec<Pattern> {
-        let actions = self.actions.patterns();
+        self.offers_of(&self.actions.patterns())
+    }
+
+    /// Returns the sorted patterns under which other nodes see these local actions.
+    pub(super) fn offers_of(&self, actions: &[Pattern]) -> Vec<Pattern> {
         let mut offered: Vec<Pattern> =
             actions.iter().flat_map(|pattern| self.offered_as(pattern)).collect();
         offered.sort();

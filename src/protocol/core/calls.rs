@@ -172,6 +172,10 @@ impl Core {
         self.joiner.is_done(id)
     }
 
+    pub(crate) fn is_join_overdue(&self, now: Instant) -> bool {
+        self.joiner.is_overdue(now)
+    }
+
     /// An error that explains why a join isn't complete.
     pub(crate) fn not_joined(&self, id: Option<JoinId>) -> Error {
         let mut report = self.joiner.report(&self.cx, id);

@@ -150,6 +150,11 @@ impl Joiner {
         self.get(id).is_done()
     }
 
+    /// Whether the initial join has found nobody to fetch from, and a cold start can't explain it.
+    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+        self.initial.is_searching() && now >= self.initial.end_of_cold_start()
+    }
+
     pub(super) fn is_joining(&self) -> bool {
         self.joins().any(|join| !join.is_done())
     }

@@ -182,11 +182,16 @@ impl Join {
         usual.max(looked_up + REUSE_WHILE_NEEDED + (self.interval * 2).max(Duration::from_secs(1)))
     }
 
+    /// When this node should have heard of a cluster even if its seeds had to start one.
+    pub(super) fn end_of_cold_start(&self) -> Instant {
+        self.deadline() + self.interval * 2
+    }
+
     /// Whether a healthy cold start would explain why the join isn't complete: the seeds are
     /// waiting for a running cluster, or the news that they have started one is on its way.
     pub(super) fn may_be_cold_start(&self, now: Instant) -> bool {
         let is_promising = |seed: &Seed| seed.is_paced() || seed.has_answered();
-        now < self.deadline() + self.interval * 2
+        now < self.end_of_cold_start()
             && self.seeds.iter().any(is_promising)
             && self.seeds.iter().all(|seed| seed.lookup_problem(now).is_none())
     }

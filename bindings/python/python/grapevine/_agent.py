@@ -712,8 +712,9 @@ class Agent:
             self._refuse_from(Phase.DRAINING)
         # A stopping agent needs this to recognize a handler that hasn't passed on its context. But
         # it also leads calls to withdrawn offers, which would then never run dry.
-        has_withdrawn = any(feed.is_withdrawn for feed in self._offers())
-        if parent or self._phase == Phase.DRAINING or not has_withdrawn:
+        withdrawn = [feed for feed in self._offers() if feed.is_withdrawn]
+        is_finishing = any(parent in feed.unanswered() for feed in withdrawn)
+        if is_finishing or self._phase == Phase.DRAINING or not withdrawn:
             chosen["worker"] = self._worker
         text = fields(kind, {"data": data}, message=pattern, **chosen)
         return self._submit_work(CallRequest(text, timeout, idempotent, parent))

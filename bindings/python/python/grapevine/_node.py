@@ -49,7 +49,7 @@ class Node:
     Values consist of None, bool, int, float, str, bytes, lists, and dicts with string keys. Other
     types are refused unless `encoder` converts them, like the `default` argument of `json.dumps`.
 
-    The node joins in the background. Until then, reads and calls that depend on other members wait
+    The node joins in the background. Until then, calls and reads about other members wait
     up to 10 seconds, and then fail with "not_joined".
 
     The node leaves the cluster at the end of a `with` or `async with` block, or when Python exits

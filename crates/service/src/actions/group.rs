@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::actions::queue::{IfFull, Queue, gone_before};
 use crate::actions::{Delivery, encode};
-use crate::error::Failure;
+use crate::error::{ActError, Failure};
 use crate::lock::{Condvar, Mutex};
 use crate::outliers::{self, Health, Verdict};
 use crate::seneca::Outcome;
@@ -59,7 +59,7 @@ struct State {
     workers: Vec<Worker>,
     /// The inboxes that have left with [`Keep::OwnCalls`].
     draining: Vec<Worker>,
-    /// Until this time, calls to an empty group wait for an inbox to be added. It is set only while
+    /// Until this time, the pattern stays on offer even if the group is empty. It is set only while
     /// a timer thread is waiting to remove the pattern.
     lingers_until: Option<Instant>,
 }
@@ -120,6 +120,11 @@ impl Group {
         state.is_offered() || state.draining_of(caller).next().is_some()
     }
 
+    /// Whether no inbox could take this caller's call at the moment.
+    pub(crate) fn is_vacant_for(&self, caller: Option<u64>) -> bool {
+        self.state.lock().is_vacant_for(caller)
+    }
+
     pub(crate) fn workers(&self) -> Vec<Worker> {
         self.state.lock().workers.clone()
     }
@@ -128,7 +133,7 @@ impl Group {
     pub(crate) fn handle(&self, delivery: &mut Delivery<'_>) -> Outcome {
         let mut tried = Vec::new();
         let mut refusal = None;
-        while let Some(worker) = self.next(&tried, delivery) {
+        while let Some(worker) = self.next(&tried, delivery)? {
             let begun = sync::now();
             let outcome = worker.handle(delivery, IfFull::Refuse);
             self.record(&worker, &outcome, begun, delivery);
@@ -153,26 +158,39 @@ impl Group {
     }
 
     /// Returns the least busy inbox that was not tried yet, or else a draining inbox of the caller.
-    /// If there is neither but the group lingers, this waits for an inbox.
-    fn next(&self, tried: &[Worker], call: &Delivery<'_>) -> Option<Worker> {
+    /// If there is neither but the group lingers, a call that can't go elsewhere waits for one.
+    fn next(&self, tried: &[Worker], call: &Delivery<'_>) -> Result<Option<Worker>, ActError> {
         let mut state = self.state.lock();
-        while state.workers.is_empty() && state.draining_of(call.caller).next().is_none() {
+        while state.is_vacant_for(call.caller) {
+            if call.context.is_routed() {
+                return Err(ActError::vacant());
+            }
             let left = state.time_left().min(call.accept_by.saturating_duration_since(sync::now()));
             if left.is_zero() {
-                return None;
+                return Ok(None);
             }
-            state = self.changed.wait_for(state, left).guard;
+            drop(state);
+            // A draining inbox's own calls must not queue behind the calls that wait here.
+            call.context.without_worker(|| self.wait_for_change(left));
+            state = self.state.lock();
         }
         let mut untried: Vec<&Worker> =
             state.workers.iter().filter(|worker| !tried.contains(worker)).collect();
         outliers::remove_ejected(&mut untried, |worker| &worker.health, sync::now());
         let Some(worker) = untried.into_iter().min_by_key(|it| it.queue.len()).cloned() else {
-            return state.draining_of(call.caller).find(|worker| !tried.contains(worker)).cloned();
+            return Ok(state.draining_of(call.caller).find(|it| !tried.contains(it)).cloned());
         };
         // Move it to the end, so that equally busy inboxes take turns.
         state.remove(&worker.queue);
         state.workers.push(worker.clone());
-        Some(worker)
+        Ok(Some(worker))
+    }
+
+    fn wait_for_change(&self, timeout: Duration) {
+        let state = self.state.lock();
+        if state.workers.is_empty() && state.lingers_until.is_some() {
+            drop(self.changed.wait_for(state, timeout));
+        }
     }
 }
 
@@ -184,6 +202,10 @@ impl State {
 
     fn is_offered(&self) -> bool {
         !self.workers.is_empty() || self.lingers_until.is_some()
+    }
+
+    fn is_vacant_for(&self, caller: Option<u64>) -> bool {
+        self.workers.is_empty() && self.draining_of(caller).next().is_none()
     }
 
     fn draining_of(&self, caller: Option<u64>) -> impl Iterator<Item = &Worker> {

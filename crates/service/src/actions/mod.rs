@@ -20,7 +20,7 @@ use crate::lock::Mutex;
 use crate::outliers::Record;
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
-use crate::pattern::matcher::Matcher;
+use crate::pattern::matcher::{Matcher, Scope};
 use crate::pool::{Pool, Pools};
 use crate::seneca::Outcome;
 use crate::seneca::json::parsed_bytes;
@@ -46,9 +46,12 @@ enum Kind {
 }
 
 /// The receiver of a call.
+#[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) pattern: Pattern,
     pub(crate) action: Arc<Action>,
+    /// Whether the action had no inbox for the caller when it was found.
+    pub(crate) is_vacant: bool,
     /// For a call to all, the inbox that has to get it.
     worker: Option<Worker>,
 }
@@ -102,6 +105,16 @@ impl Action {
         let pool = pools.add(config);
         let waiters = pools.add(config);
         Arc::new(Action { kind, pool, waiters, parsed_bytes, record: Record::default() })
+    }
+
+    /// Whether the action has no inbox for this caller at the moment.
+    fn is_vacant_for(&self, caller: Option<u64>) -> bool {
+        matches!(&self.kind, Kind::Inboxes(group) if group.is_vacant_for(caller))
+    }
+
+    /// Whether the action is on offer only because a new inbox is expected.
+    pub(crate) fn is_lingering(&self) -> bool {
+        self.is_vacant_for(None) && self.is_offered_to(None)
     }
 
     /// An action whose inboxes are all draining exists only for their own workers.
@@ -176,45 +189,41 @@ impl Actions {
         self.matcher.lock().remove(pattern)
     }
 
-    /// Finds the action for a message, skipping the patterns in `passed`.
-    pub(crate) fn find(&self, message: &impl Compared, passed: &[Pattern]) -> Option<Target> {
-        self.find_for(None, message, passed)
+    /// Returns the actions that accept a message, the most specific first. They include those that
+    /// only draining inboxes of `caller` serve.
+    pub(crate) fn matching(&self, caller: Option<u64>, message: &impl Compared) -> Vec<Target> {
+        let mut targets = Vec::new();
+        for (pattern, action) in self.matcher.lock().matching(message) {
+            if action.is_offered_to(caller) {
+                targets.push(Target {
+                    pattern: pattern.clone(),
+                    action: action.clone(),
+                    is_vacant: action.is_vacant_for(caller),
+                    worker: None,
+                });
+            }
+        }
+        targets
     }
 
-    /// Like `find`, but includes the actions that only draining inboxes of `caller` serve.
-    pub(crate) fn find_for(
+    /// Like `matching`, but for a choice among this node's actions alone. Skips the patterns in
+    /// `passed`.
+    pub(crate) fn ranked(
         &self,
         caller: Option<u64>,
         message: &impl Compared,
         passed: &[Pattern],
-    ) -> Option<Target> {
-        let matcher = self.matcher.lock();
-        let mut skipped = passed.to_vec();
-        loop {
-            let (pattern, action) = matcher.find(message, &skipped)?;
-            let pattern = pattern.clone();
-            if action.is_offered_to(caller) {
-                return Some(Target { pattern, action: action.clone(), worker: None });
-            }
-            skipped.push(pattern);
-        }
+    ) -> impl Iterator<Item = Target> {
+        let targets = self.matching(caller, message);
+        let scope = Scope::new(message, targets.iter().map(|target| &target.pattern));
+        targets
+            .into_iter()
+            .filter(move |it| scope.includes(&it.pattern) && !passed.contains(&it.pattern))
     }
 
-    /// Like `find`, but also skips the patterns that `is_open` rejects.
-    pub(crate) fn find_open(
-        &self,
-        message: &impl Compared,
-        passed: &[Pattern],
-        is_open: impl Fn(&Pattern) -> bool,
-    ) -> Option<Target> {
-        let mut skipped = passed.to_vec();
-        loop {
-            let target = self.find(message, &skipped)?;
-            if is_open(&target.pattern) {
-                return Some(target);
-            }
-            skipped.push(target.pattern);
-        }
+    /// Finds the best local action for a message, skipping the patterns in `passed`.
+    pub(crate) fn find(&self, message: &impl Compared, passed: &[Pattern]) -> Option<Target> {
+        self.ranked(None, message, passed).next()
     }
 
     /// Finds the receivers of a call to all: the most specific handler, plus every inbox under its
@@ -226,9 +235,8 @@ impl Actions {
         is_open: impl Fn(&Pattern) -> bool,
     ) -> Vec<Target> {
         let mut targets: Vec<Target> = Vec::new();
-        let mut skipped = passed.to_vec();
-        while let Some(Target { pattern, action, .. }) = self.find_open(message, &skipped, &is_open)
-        {
+        let open = self.ranked(None, message, passed).filter(|target| is_open(&target.pattern));
+        for Target { pattern, action, .. } in open {
             let workers = match &action.kind {
                 Kind::Handler(_) => vec![None],
                 Kind::Inboxes(group) => group.workers().into_iter().map(Some).collect(),
@@ -236,10 +244,14 @@ impl Actions {
             for worker in workers {
                 if !targets.iter().any(|target| target.worker == worker) {
                     let pattern = pattern.clone();
-                    targets.push(Target { pattern, action: action.clone(), worker });
+                    targets.push(Target {
+                        pattern,
+                        action: action.clone(),
+                        is_vacant: false,
+                        worker,
+                    });
                 }
             }
-            skipped.push(pattern);
         }
         targets
     }
@@ -254,18 +266,16 @@ impl Actions {
 
     /// Returns the patterns that are offered to every caller.
     pub(crate) fn patterns(&self) -> Vec<Pattern> {
-        let matcher = self.matcher.lock();
-        let offered = matcher.iter().filter(|(_, action)| action.is_offered_to(None));
-        let mut patterns: Vec<Pattern> = offered.map(|(pattern, _)| pattern.clone()).collect();
-        patterns.sort();
-        patterns
+        self.patterns_where(|action| action.is_offered_to(None))
     }
 
-    /// Returns the patterns whose actions are handling a call.
-    pub(crate) fn busy(&self) -> Vec<Pattern> {
+    /// Returns the sorted patterns of the actions that meet a condition.
+    pub(crate) fn patterns_where(&self, condition: impl Fn(&Action) -> bool) -> Vec<Pattern> {
         let matcher = self.matcher.lock();
-        let busy = matcher.iter().filter(|(_, action)| action.pool.is_busy());
-        busy.map(|(pattern, _)| pattern.clone()).collect()
+        let selected = matcher.iter().filter(|(_, action)| condition(action));
+        let mut patterns: Vec<Pattern> = selected.map(|(pattern, _)| pattern.clone()).collect();
+        patterns.sort();
+        patterns
     }
 
     pub(crate) fn clear(&self) {

@@ -149,7 +149,9 @@ fn ask(attempt: &Attempt, provider: &Arc<Provider>) -> Result<Vec<Outcome>, ActE
     let fields = attempt.fields()?;
     let mut tried = Tried::default();
     while !tried.has_excluded(provider) {
-        let Some(result) = attempt.try_provider(&fields, provider, &mut tried)? else { continue };
+        let Some(result) = attempt.try_provider(&fields, provider, None, &mut tried)? else {
+            continue;
+        };
         if provider.peer.is_none() {
             return Ok(vec![Ok(result)]);
         }

@@ -10,6 +10,8 @@ use log::Level;
 use serde_json::Value;
 
 use crate::actions::Target;
+use crate::actions::queue::gone_before;
+use crate::call::route::Route;
 use crate::client::connection::Reply;
 use crate::client::directory::Offer;
 use crate::client::provider::{Awaited, Provider};
@@ -20,8 +22,6 @@ use crate::local::{LocalCall, Origin};
 use crate::logging::log_limited;
 use crate::outliers::{Decision, Health, Record, Verdict};
 use crate::pattern::Pattern;
-use crate::pattern::compare::Compared;
-use crate::pattern::matcher::Matcher;
 use crate::runtime::Runtime;
 use crate::seneca::json::Fields;
 use crate::seneca::{self, Mode, Outcome, WireError};
@@ -33,6 +33,9 @@ use crate::work::{Cause, Need, Permit, Phase, Role};
 const RECONNECTIONS: usize = 16;
 /// How much earlier than its caller a provider may time out, due to rounding and clock drift.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
+/// How often a call that waits for a worker goes back to the places that have refused it. Gossip
+/// says nothing about an overload, and may skip a brief vacancy.
+const RETRY_PERIOD: Duration = Duration::from_millis(250);
 /// The errors of a provider that aren't the application's own.
 const SYSTEM_CODES: [&str; 7] = [
     code::TIMED_OUT,
@@ -82,7 +85,11 @@ struct Candidate {
 /// The providers that were tried.
 #[derive(Default)]
 pub(super) struct Tried {
-    /// The providers that must not be tried again.
+    /// The pattern of the current round, in which each place gets one chance.
+    pattern: Option<Pattern>,
+    /// Whether a place had no handler in this round, although it seemed to have one.
+    has_met_vacancy: bool,
+    /// The providers that must not be tried again in this round.
     excluded: Vec<Arc<Provider>>,
     /// The providers whose connection broke, perhaps due to a restart. They are tried once more if
     /// there are no others.
@@ -121,7 +128,7 @@ impl Attempt {
         if !is_given_back || self.metadata.need != Need::None {
             return None;
         }
-        let target = self.own_action(&self.fields().ok()?)?;
+        let target = self.route(&self.fields().ok()?)?.own?;
         if !runtime.has_other_handler(self.caller, &target) {
             return None;
         }
@@ -161,7 +168,7 @@ impl Attempt {
     fn try_all(&self, fields: &Fields<'_>) -> Outcome {
         let mut tried = Tried::default();
         let mut previous = None;
-        while let Some(place) = self.next_place(fields, &tried) {
+        while let Some((route, place)) = self.next_place(fields, &mut tried) {
             let provider = place.provider();
             if let Some(previous) = &previous {
                 count(&self.runtime.counters.failovers);
@@ -169,9 +176,12 @@ impl Attempt {
             }
             let begun = sync::now();
             let health = self.health_in(place.record());
+            let chosen = self.metadata.is_routed.then_some(&route.pattern);
             let outcome = self.wait(|| match place {
                 Place::Local(target) => self.try_here(target, &mut tried),
-                Place::Remote(offer) => self.try_provider(fields, &offer.provider, &mut tried),
+                Place::Remote(offer) => {
+                    self.try_provider(fields, &offer.provider, chosen, &mut tried)
+                }
             });
             if let Some(outcome) = outcome.transpose() {
                 self.record(fields, &health, &outcome, begun);
@@ -214,11 +224,9 @@ impl Attempt {
 
     /// Names the call by a pattern that an action has registered, because messages contain values.
     fn describe(&self, fields: &Fields<'_>) -> String {
-        let theirs = self.runtime.directory.offers(fields, &self.metadata.passed);
-        let own = || self.own_action(fields).map(|target| target.pattern);
         let len = self.message.len();
-        match theirs.map(|(pattern, _)| pattern).or_else(own) {
-            Some(pattern) => {
+        match self.route(fields) {
+            Some(Route { pattern, .. }) => {
                 format!("a call for {:?} with a {len}-byte message", pattern.to_string())
             }
             None => format!("a call with a {len}-byte message"),
@@ -266,149 +274,101 @@ impl Attempt {
             return;
         }
         let Some(verdict) = Verdict::of(outcome) else { return };
-        let offers = || self.runtime.directory.offers(fields, &self.metadata.passed);
         let peers = || {
-            let Some((theirs, offers)) = offers() else { return Vec::new() };
-            let own = self.own_action(fields).filter(|own| self.is_offered_as(own, &theirs));
-            let own = own.map(|own| self.health_in(&own.action.record));
-            offers.into_iter().map(|offer| self.health_in(&offer.record)).chain(own).collect()
+            let Some(route) = self.route(fields) else { return Vec::new() };
+            let served = route.offers().iter().filter(|offer| !offer.is_vacant);
+            let own = route.own.as_ref().map(|own| &own.action.record);
+            served.map(|offer| &offer.record).chain(own).map(|it| self.health_in(it)).collect()
         };
         if let Some(decision) = health.record(verdict, begun, sync::now(), peers)
-            && let Some((pattern, offers)) = offers()
+            && let Some(route) = self.route(fields)
         {
             if let Decision::Ejected { .. } = decision {
                 count(&self.runtime.counters.ejections);
             }
-            let offer =
-                offers.iter().find(|offer| std::ptr::eq(&*self.health_in(&offer.record), health));
+            let offer = route
+                .offers()
+                .iter()
+                .find(|offer| std::ptr::eq(&*self.health_in(&offer.record), health));
             let name =
                 offer.map_or_else(|| self.runtime.node.name(), |it| it.provider.name.clone());
-            decision.log(&name, &pattern);
+            decision.log(&name, &route.pattern);
         }
     }
 
-    /// Finds the local action for the message.
-    fn own_action(&self, fields: &Fields<'_>) -> Option<Target> {
-        self.runtime.actions.find_for(self.caller, fields, &self.skipped_here())
-    }
-
-    /// Returns the patterns that the local search skips because they have passed the call on.
-    pub(super) fn skipped_here(&self) -> Vec<Pattern> {
-        let Metadata { passed, passed_here, .. } = &self.metadata;
-        [passed.as_slice(), passed_here.as_slice()].concat()
-    }
-
-    /// Returns the next place to try. Providers whose connection broke come last.
-    fn next_place(&self, fields: &Fields<'_>, tried: &Tried) -> Option<Place> {
-        let all_tried = [tried.excluded.as_slice(), tried.broken.as_slice()].concat();
-        self.place(fields, tried, &all_tried).or_else(|| self.place(fields, tried, &tried.excluded))
-    }
-
-    fn place(
-        &self,
-        fields: &Fields<'_>,
-        tried: &Tried,
-        excluded: &[Arc<Provider>],
-    ) -> Option<Place> {
-        if let Some(name) = &self.to {
-            self.named_place(fields, name, tried, excluded)
-        } else if let Some(key) = &self.shard {
-            self.shard_place(fields, key, tried, excluded)
-        } else {
-            self.best_place(fields, tried, excluded)
-        }
-    }
-
-    /// Returns the member with this name, if it has an action for the message.
-    fn named_place(
-        &self,
-        fields: &Fields<'_>,
-        name: &Name,
-        tried: &Tried,
-        excluded: &[Arc<Provider>],
-    ) -> Option<Place> {
-        let peer = match name.as_addr() {
-            Some(peer) => peer,
-            None => self.runtime.node.member(name.clone())?.peer,
-        };
-        if peer == self.runtime.node.addr() {
-            return tried.local_place(self.own_action(fields)?);
-        }
-        let provider = self.runtime.directory.at(peer, fields)?;
-        // The directory may still list the previous member at this address.
-        let is_other_member = name.as_addr().is_none() && provider.name != *name;
-        if is_other_member || provider.is_among(excluded) {
-            return None;
-        }
-        Some(Place::Remote(Offer { provider, record: Record::default() }))
-    }
-
-    /// Returns a place that has the most specific pattern for the message.
-    fn best_place(
-        &self,
-        fields: &Fields<'_>,
-        tried: &Tried,
-        excluded: &[Arc<Provider>],
-    ) -> Option<Place> {
+    /// Returns the next place to try.
+    ///
+    /// If the best pattern is vacant and nobody else can take the call, this waits. The pattern soon
+    /// either gets a handler or is withdrawn, and only then may the call go to a less specific one.
+    fn next_place(&self, fields: &Fields<'_>, tried: &mut Tried) -> Option<(Route, Place)> {
         let directory = &self.runtime.directory;
-        let passed = &self.metadata.passed;
-        let choose = |own| directory.choose(fields, passed, excluded, own).map(Place::Remote);
-        let Some(own) = self.own_action(fields) else { return choose(None) };
-        let Some((theirs, _)) = directory.offers(fields, passed) else {
-            return tried.local_place(own);
-        };
-        if !self.is_offered_as(&own, &theirs) {
-            let is_theirs_better = is_better(&theirs, &own.pattern, fields);
-            return if is_theirs_better { choose(None) } else { tried.local_place(own) };
+        loop {
+            let version = directory.version();
+            let route = self.route(fields)?;
+            if tried.pattern.as_ref() != Some(&route.pattern) {
+                tried.begin_round(&route.pattern);
+            }
+            // Providers whose connection broke come last.
+            let place =
+                self.place(&route, tried, &tried.broken).or_else(|| self.place(&route, tried, &[]));
+            if let Some(place) = place {
+                return Some((route, place));
+            }
+            if !route.expects_worker() && !tried.has_met_vacancy {
+                return None;
+            }
+            let was_refused = tried.is_refused_here || !tried.excluded.is_empty();
+            let retry_at = if was_refused {
+                self.deadline.min(sync::now() + RETRY_PERIOD)
+            } else {
+                self.deadline
+            };
+            let pattern = &route.pattern;
+            log_limited!(Level::Debug, pattern, "a call waits for the next worker for {pattern}");
+            self.wait(|| directory.wait_for_change(version, retry_at));
+            if sync::now() >= self.deadline {
+                tried.note_refusal(gone_before().into_error());
+                return None;
+            }
+            tried.begin_round(pattern);
         }
-        if tried.is_refused_here {
-            return choose(None);
-        }
-        let health = own.action.record.plain.clone();
-        choose(Some(&health)).or(Some(Place::Local(own)))
     }
 
-    /// Returns whether `own` is the same action that other nodes offer as `theirs`.
-    fn is_offered_as(&self, own: &Target, theirs: &Pattern) -> bool {
-        // With `pins`, other nodes may know the same action by another pattern.
-        own.pattern == *theirs || self.runtime.offered_as(&own.pattern).contains(theirs)
+    /// Chooses among the route's places that have a handler and haven't refused the call.
+    fn place(&self, route: &Route, tried: &Tried, avoided: &[Arc<Provider>]) -> Option<Place> {
+        let own = route.own.clone().filter(|own| !tried.is_refused_here && !own.is_vacant);
+        if route.offers().is_empty() {
+            return own.map(Place::Local);
+        }
+        let offers = route.offers().iter().filter(|offer| {
+            !offer.is_vacant
+                && !tried.has_excluded(&offer.provider)
+                && !offer.provider.is_among(avoided)
+        });
+        if let Some(key) = &self.shard {
+            return self.shard_place(key, own, offers);
+        }
+        let health = own.as_ref().map(|own| &*own.action.record.plain);
+        let offer = self.runtime.directory.choose(offers, health);
+        offer.map(Place::Remote).or(own.map(Place::Local))
     }
 
     /// Returns the place with the highest weight for the key. Providers that hang or are in backoff
     /// are used only if there are no others.
-    fn shard_place(
+    fn shard_place<'a>(
         &self,
-        fields: &Fields<'_>,
         key: &[u8],
-        tried: &Tried,
-        excluded: &[Arc<Provider>],
+        own: Option<Target>,
+        offers: impl Iterator<Item = &'a Offer>,
     ) -> Option<Place> {
-        let here = self.own_action(fields);
-        let offers = self.runtime.directory.offers(fields, &self.metadata.passed);
-        let Some((theirs, offers)) = offers else {
-            return tried.local_place(here?);
-        };
         let mut candidates = Vec::new();
         for offer in offers {
-            if !offer.provider.is_among(excluded) {
-                let weight = offer.provider.name.weight(key);
-                candidates.push(Candidate { place: Place::Remote(offer), weight });
-            }
+            let weight = offer.provider.name.weight(key);
+            candidates.push(Candidate { place: Place::Remote(offer.clone()), weight });
         }
-        // All nodes must choose the same place for a key, so a local action is a candidate only if
-        // other nodes can call it.
-        if let Some(own) = here
-            && self.runtime.addr.is_some()
-            && let Some(ours) = self.offered(fields, &own.pattern)
-        {
-            if ours != theirs && is_better(&ours, &theirs, fields) {
-                return tried.local_place(own);
-            }
-            if ours == theirs
-                && let Some(place) = tried.local_place(own)
-            {
-                candidates.push(Candidate { place, weight: self.runtime.node.name().weight(key) });
-            }
+        if let Some(own) = own {
+            let weight = self.runtime.node.name().weight(key);
+            candidates.push(Candidate { place: Place::Local(own), weight });
         }
         candidates.sort_by_key(|candidate| Reverse(candidate.weight));
         let now = sync::now();
@@ -416,24 +376,16 @@ impl Attempt {
         candidates.into_iter().nth(first_ready.unwrap_or(0)).map(|candidate| candidate.place)
     }
 
-    /// Returns the pattern by which other nodes would send this message to the action `own`.
-    fn offered(&self, fields: &Fields<'_>, own: &Pattern) -> Option<Pattern> {
-        let offered = self
-            .runtime
-            .offered_as(own)
-            .into_iter()
-            .filter(|pattern| pattern.matches_fields(fields));
-        offered.reduce(|best, other| if is_better(&other, &best, fields) { other } else { best })
-    }
-
     /// Sends the call to a provider. Returns `None` if another provider should be tried.
     pub(super) fn try_provider(
         &self,
         fields: &Fields<'_>,
         provider: &Arc<Provider>,
+        chosen: Option<&Pattern>,
         tried: &mut Tried,
     ) -> Result<Option<String>, ActError> {
-        match provider.call(self.deadline, self.awaited_from(provider), || self.request(provider)) {
+        let request = || self.request(provider, chosen);
+        match provider.call(self.deadline, self.awaited_from(provider), request) {
             Reply::Result(result) => return Ok(Some(result)),
             Reply::Error(error) => {
                 let may_be_repeated = self.idempotent && error.may_be_repeated();
@@ -510,7 +462,7 @@ impl Attempt {
     }
 
     /// Serializes the request, using the remaining time as its timeout.
-    fn request(&self, provider: &Provider) -> String {
+    fn request(&self, provider: &Provider, chosen: Option<&Pattern>) -> String {
         let now = sync::now();
         let time_left = self.deadline.saturating_duration_since(now);
         let (mode, timeout) = match provider.peer {
@@ -521,7 +473,10 @@ impl Attempt {
             Some(_) => (Some(self.mode), time_left),
         };
         let sent = self.runtime.milliseconds(now);
-        seneca::request(&self.runtime.instance, sent, mode, timeout, &self.metadata, &self.message)
+        // A service outside the cluster has its own patterns behind the pin that we know it by.
+        let chosen = chosen.filter(|_| provider.peer.is_some());
+        let instance = &self.runtime.instance;
+        seneca::request(instance, sent, mode, timeout, &self.metadata, chosen, &self.message)
     }
 
     /// Waits for a result. If the caller is a handler, another handler can run while it waits.
@@ -590,9 +545,12 @@ impl Tried {
         provider.is_among(&self.excluded)
     }
 
-    /// Chooses the local action, unless it has already refused the call.
-    fn local_place(&self, target: Target) -> Option<Place> {
-        if self.is_refused_here { None } else { Some(Place::Local(target)) }
+    fn begin_round(&mut self, pattern: &Pattern) {
+        self.pattern = Some(pattern.clone());
+        self.has_met_vacancy = false;
+        self.is_refused_here = false;
+        self.excluded.clear();
+        self.problems.clear();
     }
 
     /// Allows one more local attempt, because there may be other workers.
@@ -638,6 +596,11 @@ impl Tried {
     }
 
     fn note_refusal(&mut self, error: ActError) {
+        if error.is_vacant() {
+            self.reason = "the provider has no handler for the pattern";
+            self.has_met_vacancy = true;
+            return;
+        }
         self.reason = match error {
             ActError::Overloaded { .. } => "the provider is overloaded",
             ActError::NotFound { .. } => "the provider doesn't have the action",
@@ -669,12 +632,4 @@ impl Tried {
         }
         ActError::NotFound { message: fields.shown() }
     }
-}
-
-/// Returns whether `one` takes precedence over `other` for a message that matches both.
-fn is_better(one: &Pattern, other: &Pattern, message: &impl Compared) -> bool {
-    let mut both = Matcher::new();
-    both.insert(one.clone(), ());
-    both.insert(other.clone(), ());
-    both.find(message, &[]).is_some_and(|(found, ())| found == one)
 }

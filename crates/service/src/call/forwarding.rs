@@ -27,8 +27,8 @@ pub(super) fn check(attempt: &Attempt, context: &Context) -> Result<(), ActError
     let received = Fields::read(context.message()).map_err(ActError::InvalidMessage)?;
     let received = received.with_pattern_keys(context.pattern_keys());
     let here = runtime.actions.find(&sent, &attempt.skipped_here()).map(|target| target.pattern);
-    let elsewhere = runtime.directory.offers(&sent, &attempt.metadata.passed).map(|(it, _)| it);
-    for action in here.iter().chain(&elsewhere).filter(|action| !has_keys_of(*action, own)) {
+    let chosen = attempt.route(&sent).map(|route| route.pattern);
+    for action in here.iter().chain(&chosen).filter(|action| !has_keys_of(*action, own)) {
         let is_private =
             is_pinned && here.as_ref() == Some(action) && runtime.offered_as(action).is_empty();
         for (key, _) in action.pairs() {

@@ -1,52 +1,75 @@
 //! Holds a call back until the node has joined. With only some of the members known, it would fail
-//! for lack of an action, miss handlers, or go to the wrong shard.
+//! for lack of an action, miss handlers, or go to the wrong shard or to too general an action.
 
 use std::time::Duration;
 
 use grapevine::Error;
+use log::Level;
 
 use crate::call::attempt::Attempt;
 use crate::error::ActError;
-use crate::seneca::Mode;
+use crate::logging::log_limited;
 use crate::seneca::json::Fields;
 use crate::sync;
 use crate::work::Phase;
 
-/// The most of its timeout that a call spends waiting for the join.
+/// The most of its timeout that a call spends waiting, if it can't do without the join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// No event marks the moment at which a join becomes overdue, so the other calls have to poll.
+const POLL: Duration = Duration::from_millis(100);
 
 impl Attempt {
-    /// Waits for the join, or until the call no longer needs it.
+    /// Waits for the join. Once that is overdue, a call that any provider can answer goes ahead if
+    /// one is known, so that local actions work while the seeds are down.
     pub(super) fn wait_for_join(&self, fields: &Fields<'_>) -> Result<(), ActError> {
-        let obstacle = || match self.runtime.wait_joined(Duration::ZERO) {
-            Err(error @ Error::NotJoined(_)) if self.needs_cluster(fields) => Some(error),
-            _ => None,
-        };
-        if obstacle().is_none() {
-            return Ok(());
+        let runtime = &self.runtime;
+        while let Some(problem) = self.why_not_joined() {
+            let version = runtime.directory.version();
+            let has_fallback = self.has_fallback(fields);
+            if has_fallback && self.to.is_some() {
+                return Ok(());
+            }
+            if has_fallback && runtime.node.is_join_overdue() {
+                log_limited!(
+                    Level::Warn,
+                    (),
+                    "calls go to the actions that this node knows, and may miss more specific \
+                     ones: {problem}"
+                );
+                return Ok(());
+            }
+            let is_for_handler = has_fallback && self.context.is_some() && !runtime.is_closed();
+            if runtime.work.phase() >= Phase::Finishing && !is_for_handler {
+                return Err(ActError::Stopped);
+            }
+            let time_left = self.deadline.saturating_duration_since(sync::now());
+            let waited = self.timeout.saturating_sub(time_left);
+            let pause = if has_fallback { POLL } else { JOIN_TIMEOUT.saturating_sub(waited) };
+            if time_left.is_zero() || pause.is_zero() {
+                return Err(ActError::NotJoined(problem.to_string()));
+            }
+            // The directory wakes this when an action is offered or the service is stopping.
+            let has_news =
+                || runtime.directory.version() != version || self.why_not_joined().is_none();
+            self.wait(|| runtime.node.wait_until(pause.min(time_left), |_| has_news()));
         }
-        let timeout = self.deadline.saturating_duration_since(sync::now()).min(JOIN_TIMEOUT);
-        // The directory wakes this when an action is offered or the service is stopping.
-        let is_stopping = || self.runtime.work.phase() >= Phase::Finishing;
-        let is_over = || is_stopping() || obstacle().is_none();
-        self.wait(|| self.runtime.node.wait_until(timeout, |_| is_over()));
-        match obstacle() {
-            None => Ok(()),
-            Some(_) if is_stopping() => Err(ActError::Stopped),
-            Some(error) => Err(ActError::NotJoined(error.to_string())),
-        }
+        Ok(())
     }
 
-    /// A call that any provider can answer goes ahead if one is known, so that local actions can
-    /// call each other while the seeds are down.
-    fn needs_cluster(&self, fields: &Fields<'_>) -> bool {
-        let runtime = &self.runtime;
-        let is_for_all = matches!(self.mode, Mode::ActAll | Mode::TellAll);
+    fn why_not_joined(&self) -> Option<Error> {
+        self.runtime
+            .wait_joined(Duration::ZERO)
+            .err()
+            .filter(|it| matches!(it, Error::NotJoined(_)))
+    }
+
+    /// Whether the call could go to an action that is already known.
+    fn has_fallback(&self, fields: &Fields<'_>) -> bool {
         let is_prior = !self.metadata.passed_here.is_empty();
-        let is_peer = |name| runtime.node.member(name).is_none_or(|member| !member.is_self);
+        let is_peer = |name| self.runtime.node.member(name).is_none_or(|member| !member.is_self);
         let is_for_peer = self.to.as_ref().is_some_and(is_peer);
-        let is_here = || runtime.actions.find(fields, &[]).is_some();
-        let is_offered = runtime.directory.wait_for(fields, sync::now(), is_here);
-        is_for_all || is_prior || is_for_peer || self.shard.is_some() || !is_offered
+        let needs_cluster =
+            self.mode.is_for_all() || is_prior || is_for_peer || self.shard.is_some();
+        !needs_cluster && self.route(fields).is_some()
     }
 }

@@ -4,6 +4,7 @@ mod all;
 mod attempt;
 mod forwarding;
 mod joining;
+mod route;
 
 use std::fmt;
 use std::sync::Arc;
@@ -390,6 +391,7 @@ impl<'a> Call<'a> {
         };
         // When a handler passes a call on to the prior action, its caller's data remains data.
         metadata.pattern_keys = metadata.pattern_keys.or(pattern_keys);
+        metadata.is_routed = options.to.is_none() && !mode.is_for_all();
         if let Some(custom) = merge_custom(context.as_ref(), directives.custom, custom?)? {
             metadata.custom = Some(custom.into());
         }

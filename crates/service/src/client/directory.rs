@@ -38,7 +38,11 @@ pub(crate) const PATTERNS: usize = 1_024;
 pub(crate) struct Advertisement {
     /// The address at which the node accepts calls, `ADDRESS:PORT`.
     pub(crate) addr: String,
+    /// The patterns that have a handler.
     pub(crate) patterns: Vec<String>,
+    /// The patterns that have lost their last worker, but are expected to get another.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) vacant: Vec<String>,
 }
 
 /// The actions offered by one node, or by a service outside the cluster.
@@ -124,16 +128,23 @@ pub(crate) struct Directory {
 
 struct State {
     closed: bool,
-    matcher: Matcher<Vec<Offer>>,
+    /// Grows with every change to the remote or local actions.
+    version: u64,
+    matcher: Matcher<Offers>,
     known: BTreeMap<Source, Known>,
     rng: Rng,
 }
+
+/// The providers of one pattern.
+pub(crate) type Offers = Arc<Vec<Offer>>;
 
 /// A provider of one pattern.
 #[derive(Clone)]
 pub(crate) struct Offer {
     pub(crate) provider: Arc<Provider>,
     pub(crate) record: Record,
+    /// See [`Advertisement::vacant`].
+    pub(crate) is_vacant: bool,
 }
 
 /// The provider that gets a call.
@@ -173,6 +184,8 @@ enum Source {
 
 struct Known {
     info: ServiceInfo,
+    /// The vacant ones among its patterns, sorted.
+    vacant: Vec<Pattern>,
     provider: Arc<Provider>,
     generation: u64,
     /// The published value, as received.
@@ -189,11 +202,15 @@ impl Known {
 impl State {
     fn insert(&mut self, source: Source, known: Known) {
         for pattern in &known.info.patterns {
-            let offer = Offer { provider: known.provider.clone(), record: Record::default() };
+            let offer = Offer {
+                provider: known.provider.clone(),
+                record: Record::default(),
+                is_vacant: known.vacant.binary_search(pattern).is_ok(),
+            };
             match self.matcher.get_mut(pattern) {
-                Some(offers) => offers.push(offer),
+                Some(offers) => Arc::make_mut(offers).push(offer),
                 None => {
-                    self.matcher.insert(pattern.clone(), vec![offer]);
+                    self.matcher.insert(pattern.clone(), Arc::new(vec![offer]));
                 }
             }
         }
@@ -204,7 +221,7 @@ impl State {
         let known = self.known.remove(source)?;
         for pattern in &known.info.patterns {
             let Some(offers) = self.matcher.get_mut(pattern) else { continue };
-            offers.retain(|offer| !Arc::ptr_eq(&offer.provider, &known.provider));
+            Arc::make_mut(offers).retain(|offer| !Arc::ptr_eq(&offer.provider, &known.provider));
             if offers.is_empty() {
                 self.matcher.remove(pattern);
             }
@@ -232,6 +249,7 @@ impl Directory {
         };
         let state = State {
             closed: false,
+            version: 0,
             matcher: Matcher::new(),
             known: BTreeMap::new(),
             rng: Rng::with_seed(sync::unpredictable()),
@@ -265,6 +283,7 @@ impl Directory {
                 patterns: Vec::new(),
             },
             provider: Arc::new(Provider::new(addr, None, &self.common)),
+            vacant: Vec::new(),
             generation: 0,
             value: None,
         });
@@ -272,7 +291,7 @@ impl Directory {
         known.info.patterns.sort();
         known.info.patterns.dedup();
         state.insert(source, known);
-        self.wake_waiters();
+        self.wake_waiters(state);
         true
     }
 
@@ -341,23 +360,25 @@ impl Directory {
             return;
         }
         let published = value.decode::<Advertisement>().map_err(|error| error.to_string());
-        let (addr, patterns) = match published.and_then(|published| read(peer, &published)) {
-            Ok(published) => published,
-            Err(problem) => {
-                self.common.counters.refuse(
-                    "bad_advertisement",
-                    Some(peer.socket_addr()),
-                    &problem,
-                );
-                self.withdraw(state, &source, Retired::Withdrawn);
-                return;
-            }
-        };
+        let Advertised { addr, patterns, vacant } =
+            match published.and_then(|published| read(peer, &published)) {
+                Ok(published) => published,
+                Err(problem) => {
+                    self.common.counters.refuse(
+                        "bad_advertisement",
+                        Some(peer.socket_addr()),
+                        &problem,
+                    );
+                    self.withdraw(state, &source, Retired::Withdrawn);
+                    return;
+                }
+            };
         let info = ServiceInfo { peer: Some(peer), name: Some(name), addr, patterns };
         let before = state.remove(&source);
         let event = match &before {
-            None => ServiceEvent::Offered(info.clone()),
-            Some(_) => ServiceEvent::Changed(info.clone()),
+            None => Some(ServiceEvent::Offered(info.clone())),
+            Some(known) if known.info == info => None,
+            Some(_) => Some(ServiceEvent::Changed(info.clone())),
         };
         let provider = match before {
             // Keep the connections if the address is the same.
@@ -372,15 +393,17 @@ impl Directory {
             }
         };
         provider.reset_backoff();
-        state.insert(source, Known { info, provider, generation, value: Some(value) });
-        self.publish(&event);
-        self.wake_waiters();
+        state.insert(source, Known { info, vacant, provider, generation, value: Some(value) });
+        if let Some(event) = event {
+            self.publish(&event);
+        }
+        self.wake_waiters(state);
     }
 
     fn withdraw(&self, mut state: MutexGuard<'_, State>, source: &Source, reason: Retired) {
         let Some(known) = state.remove(source) else { return };
         self.publish(&ServiceEvent::Withdrawn(known.info.clone()));
-        drop(state);
+        self.wake_waiters(state);
         log_limited!(
             Level::Debug,
             known.provider.addr,
@@ -397,30 +420,24 @@ impl Directory {
         self.subscribers.lock().publish(event);
     }
 
-    /// Chooses a provider for a message, by picking two at random and taking the less busy one.
+    /// Chooses one of these providers, by picking two at random and taking the less busy one.
     ///
-    /// Skips the providers in `excluded` and the patterns in `passed`. Providers that are ejected
-    /// or in backoff are a last resort, and other zones are used only if this one is doing badly.
+    /// Providers that are ejected or in backoff are a last resort, and other zones are used only if
+    /// this one is doing badly.
     ///
     /// If the same action exists locally, `own` is its health. The local action is preferred, and
     /// this returns `None` when it is chosen.
-    pub(crate) fn choose(
+    pub(crate) fn choose<'a>(
         &self,
-        message: &impl Compared,
-        passed: &[Pattern],
-        excluded: &[Arc<Provider>],
-        own: Option<&Health>,
+        offers: impl Iterator<Item = &'a Offer> + Clone,
+        own: Option<&'a Health>,
     ) -> Option<Offer> {
-        let mut state = self.state.lock();
         let now = sync::now();
-        let State { matcher, rng, .. } = &mut *state;
-        let (_, offers) = matcher.find(message, passed)?;
-        let untried = || offers.iter().filter(|offer| !offer.provider.is_among(excluded));
-        let ready = untried().filter(|offer| offer.provider.backoff(now).is_zero());
+        let ready = offers.clone().filter(|offer| offer.provider.backoff(now).is_zero());
         let mut candidates: Vec<_> = ready.map(Candidate::Remote).collect();
         candidates.extend(own.map(Candidate::Own));
         if candidates.is_empty() {
-            return untried().min_by_key(|offer| offer.provider.backoff(now)).cloned();
+            return offers.min_by_key(|offer| offer.provider.backoff(now)).cloned();
         }
         outliers::prefer(&mut candidates, Candidate::health, |it| it.offer().is_none(), now);
         if self.common.config.prefer_zone && candidates.iter().any(Candidate::is_remote_and_near) {
@@ -428,37 +445,24 @@ impl Directory {
             outliers::prefer(&mut candidates, Candidate::health, is_near, now);
         }
         outliers::remove_ejected(&mut candidates, Candidate::health, now);
-        let (first, second) = draw_two(rng, candidates.len());
+        let (first, second) = draw_two(&mut self.state.lock().rng, candidates.len());
         // The local action has no in-flight count, so it gets the call if it is drawn first.
         let first = candidates[first].offer()?;
         let second = candidates[second].offer().unwrap_or(first);
         [first, second].into_iter().min_by_key(|offer| offer.provider.in_flight()).cloned()
     }
 
-    /// Returns the pattern by which a message would be sent, and its providers.
-    pub(crate) fn offers(
-        &self,
-        message: &impl Compared,
-        passed: &[Pattern],
-    ) -> Option<(Pattern, Vec<Offer>)> {
-        let state = self.state.lock();
-        state.matcher.find(message, passed).map(|(pattern, all)| (pattern.clone(), all.clone()))
-    }
-
-    /// Returns the provider on `peer`, if it has an action for the message.
-    pub(crate) fn at(&self, peer: PeerAddr, message: &impl Compared) -> Option<Arc<Provider>> {
-        let state = self.state.lock();
-        let known = state.known.get(&Source::Node(peer))?;
-        let has_action = known.info.patterns.iter().any(|pattern| pattern.accepts(message));
-        if has_action { Some(known.provider.clone()) } else { None }
+    /// Returns the patterns that accept a message, the most specific first.
+    pub(crate) fn matching(&self, message: &impl Compared) -> Vec<(Pattern, Offers)> {
+        self.state.lock().matcher.matching(message).into_iter().cloned().collect()
     }
 
     /// Returns every provider that has an action for a message.
     pub(crate) fn all(&self, message: &impl Compared, passed: &[Pattern]) -> Vec<Arc<Provider>> {
         let state = self.state.lock();
         let mut providers = Vec::new();
-        for (pattern, offers) in state.matcher.iter() {
-            if pattern.accepts(message) && !passed.contains(pattern) {
+        for (pattern, offers) in state.matcher.matching(message) {
+            if !passed.contains(pattern) {
                 providers.extend(offers.iter().map(|offer| offer.provider.clone()));
             }
         }
@@ -480,7 +484,7 @@ impl Directory {
         let mut state = self.state.lock();
         let mut timed_out = false;
         loop {
-            if is_local() || state.matcher.find(message, &[]).is_some() {
+            if is_local() || !state.matcher.matching(message).is_empty() {
                 return true;
             }
             if state.closed || timed_out {
@@ -492,14 +496,27 @@ impl Directory {
         }
     }
 
-    /// Wakes the threads in `wait_for` after the local actions have changed.
-    pub(crate) fn notify_changed(&self) {
-        // Taking the lock ensures that no thread is between its check and its wait.
-        drop(self.state.lock());
-        self.wake_waiters();
+    /// Returns the number to pass to [`Directory::wait_for_change`].
+    pub(crate) fn version(&self) -> u64 {
+        self.state.lock().version
     }
 
-    fn wake_waiters(&self) {
+    /// Waits until the remote or local actions have changed since `version`.
+    pub(crate) fn wait_for_change(&self, version: u64, deadline: Instant) {
+        let state = self.state.lock();
+        if state.version == version {
+            drop(self.changed.wait_until(state, deadline));
+        }
+    }
+
+    /// Wakes the waiting threads after the local actions have changed.
+    pub(crate) fn notify_changed(&self) {
+        self.wake_waiters(self.state.lock());
+    }
+
+    fn wake_waiters(&self, mut state: MutexGuard<'_, State>) {
+        state.version += 1;
+        drop(state);
         self.changed.notify_all();
         // A call that waits for the join can go ahead as soon as its action is offered.
         self.node.wake_waiters();
@@ -546,8 +563,7 @@ impl Directory {
         subscribers.publish(&ServiceEvent::Stopped);
         subscribers.close();
         drop(subscribers);
-        drop(state);
-        self.wake_waiters();
+        self.wake_waiters(state);
         for known in known.values() {
             known.provider.close();
         }
@@ -568,8 +584,16 @@ fn draw_two(rng: &mut Rng, len: usize) -> (usize, usize) {
     (first, (first + distance) % len)
 }
 
+/// A valid [`Advertisement`].
+struct Advertised {
+    addr: String,
+    /// These include the vacant ones.
+    patterns: Vec<Pattern>,
+    vacant: Vec<Pattern>,
+}
+
 /// Validates the actions that a node publishes.
-fn read(peer: PeerAddr, published: &Advertisement) -> Result<(String, Vec<Pattern>), String> {
+fn read(peer: PeerAddr, published: &Advertisement) -> Result<Advertised, String> {
     let mut addr: SocketAddr =
         published.addr.parse().map_err(|_| format!("{:?} is not ADDRESS:PORT", published.addr))?;
     if addr.ip().is_unspecified() {
@@ -578,17 +602,23 @@ fn read(peer: PeerAddr, published: &Advertisement) -> Result<(String, Vec<Patter
     if addr.port() == 0 {
         return Err("the port is 0".to_owned());
     }
-    if published.patterns.len() > PATTERNS {
-        return Err(format!(
-            "{} patterns exceed the limit of {PATTERNS}",
-            published.patterns.len()
-        ));
+    let count = published.patterns.len() + published.vacant.len();
+    if count > PATTERNS {
+        return Err(format!("{count} patterns exceed the limit of {PATTERNS}"));
     }
+    Ok(Advertised {
+        addr: addr.to_string(),
+        patterns: parse_sorted(published.patterns.iter().chain(&published.vacant))?,
+        vacant: parse_sorted(published.vacant.iter())?,
+    })
+}
+
+fn parse_sorted<'a>(texts: impl Iterator<Item = &'a String>) -> Result<Vec<Pattern>, String> {
     let mut patterns = Vec::new();
-    for text in &published.patterns {
+    for text in texts {
         patterns.push(text.parse::<Pattern>().map_err(|error| error.to_string())?);
     }
     patterns.sort();
     patterns.dedup();
-    Ok((addr.to_string(), patterns))
+    Ok(patterns)
 }

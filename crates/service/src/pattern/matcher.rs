@@ -1,15 +1,15 @@
-//! Selects the pattern that a message matches, by the rules of Seneca's matcher, `patrun` 7.3.
+//! Ranks the patterns that a message matches, much like Seneca's matcher, `patrun` 7.3.
 //!
-//! The search visits the message's keys in alphabetical order. At each key, it follows the branch
-//! for the exact value, or else the most specific matching glob, and skips the key if there is
-//! neither. An earlier key therefore takes precedence over a longer pattern. The result is the last
-//! pattern on the path. Only if there is none does the search backtrack to the last branch it took,
-//! and skip that key instead.
+//! Two patterns are compared pair by pair, in the alphabetical order of their keys. At the first
+//! difference, the earlier key wins, then an exact value, and then the more specific glob. If one
+//! pattern runs out of pairs first, the longer one wins. This is a total order, so members agree on
+//! the best pattern however the patterns are divided into local and remote ones.
 //!
 //! Differences from `patrun`:
-//! - If the preferred branch leads to no pattern, the other globs for this key are tried, after
-//!   everything else. With `x:1,y:1` and `x:*,y:2`, the message `{x:1,y:2}` matches the second
-//!   pattern. `patrun` finds none. The two never return different patterns.
+//! - A pattern that doesn't match a message has no effect on it. `patrun` follows such a pattern as
+//!   far as it matches, and may not recover from the dead end. With `a:1`, `a:1,b:2,c:9` and
+//!   `a:1,c:3`, it sends `{a:1,b:2,c:3}` to `a:1` rather than `a:1,c:3`. With `x:1,y:1` and
+//!   `x:*,y:2`, it finds nothing for `{x:1,y:2}`.
 //! - Only `*` matches a list or an object. `patrun` compares the elements of a list, joined by
 //!   commas, and every glob matches an object.
 //! - A key that is missing or null matches no pattern for that key. `undefined` and `null` are
@@ -20,7 +20,7 @@
 //!   which differs between nodes.
 
 use std::borrow::Cow;
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 
 use crate::pattern::compare::{Compared, glob_matches, is_glob, specificity};
@@ -28,11 +28,10 @@ use crate::pattern::{Pattern, key_order};
 
 /// A map from patterns to items, searched by message.
 ///
-/// [`find`](Matcher::find) visits each branch of the trie at most twice per search, and a message
-/// with data takes up to three searches. A search takes 70 ns with 2,000 patterns of two pairs.
+/// A search visits each branch of the trie at most once.
 ///
-/// The worst case takes about 0.2 s: 4,000 patterns of 63 matching globs and a last pair that does
-/// not match. The length of the message only affects the lookups of its keys.
+/// The worst case is thousands of patterns with 63 matching globs and a last pair that does not
+/// match. The length of the message only affects the lookups of its keys.
 pub(crate) struct Matcher<T> {
     root: Node<T>,
 }
@@ -79,28 +78,12 @@ impl<T> Matcher<T> {
         node.entry.as_mut().map(|(_, item)| item)
     }
 
-    /// Finds the pattern for a message, as if the patterns in `passed` had been removed.
-    ///
-    /// The message's data takes no part in the search, except to select a more specific version of
-    /// the action that the caller's pattern names.
-    pub(crate) fn find(
-        &self,
-        message: &impl Compared,
-        passed: &[Pattern],
-    ) -> Option<(&Pattern, &T)> {
-        let search = |passed, scope| {
-            let search =
-                |branches| Search { message, passed, branches, scope }.from(&self.root, None);
-            search(Branches::Preferred).or_else(|| search(Branches::All))
-        };
-        let mut found = search(passed, Scope::WithoutData);
-        if message.pattern_keys().is_some() {
-            let named = if passed.is_empty() { found } else { search(&[], Scope::WithoutData) };
-            let named = named.map(|(pattern, _)| pattern);
-            found = search(passed, Scope::VersionsOf(named)).or(found);
-        }
-        let (pattern, item) = found?;
-        Some((pattern, item))
+    /// Returns the patterns that [accept](Pattern::accepts) a message, the most specific first.
+    pub(crate) fn matching(&self, message: &impl Compared) -> Vec<&(Pattern, T)> {
+        let mut found = Vec::new();
+        self.root.search(message, &mut found);
+        found.retain(|(pattern, _)| !pattern.is_unrelated_to(message));
+        found
     }
 
     /// Iterates over all patterns in the order of the search, but a pattern comes before its
@@ -128,78 +111,59 @@ impl<T> Default for Matcher<T> {
     }
 }
 
-struct Search<'m, M> {
-    message: &'m M,
-    passed: &'m [Pattern],
-    branches: Branches,
-    scope: Scope<'m>,
-}
-
-/// Which patterns a search can find.
-#[derive(Clone, Copy)]
-enum Scope<'m> {
-    /// The patterns that match without the message's data.
-    WithoutData,
-    /// The patterns that add keys from the data to all the keys of the caller's pattern. If that
-    /// pattern matches an action by itself, they must also be within the action's pattern.
-    VersionsOf(Option<&'m Pattern>),
-}
-
-/// Which of the matching branches for a key a search follows.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Branches {
-    Preferred,
-    All,
-}
-
-impl<M: Compared> Search<'_, M> {
-    fn can_find(&self, pattern: &Pattern) -> bool {
-        let is_in_scope = match self.scope {
-            Scope::WithoutData => true,
-            Scope::VersionsOf(named) => {
-                pattern.needs_data(self.message)
-                    && pattern.has_pattern_keys(self.message)
-                    && named.is_none_or(|named| pattern.is_within(named))
-            }
-        };
-        is_in_scope && !self.passed.contains(pattern)
-    }
-
-    /// Continues the search at `node`. `found` is the last pattern on the path so far, and the
-    /// result if there is no further one.
-    ///
-    /// The recursion is as deep as the longest pattern: 64 pairs.
-    fn from<'t, T>(
-        &self,
-        node: &'t Node<T>,
-        found: Option<&'t (Pattern, T)>,
-    ) -> Option<&'t (Pattern, T)> {
-        let here = node.entry.as_ref().filter(|(pattern, _)| self.can_find(pattern));
-        let found = here.or(found);
-        for choice in &node.choices {
-            if matches!(self.scope, Scope::WithoutData) && self.message.is_data(&choice.key) {
-                continue;
-            }
-            let Some(text) = self.message.compared(&choice.key) else { continue };
-            for next in choice.branches(text) {
-                if !self.passed.is_empty() && next.leads_only_to(self.passed) {
-                    continue;
-                }
-                if let Some(further) = self.from(next, found) {
-                    return Some(further);
-                }
-                if self.branches == Branches::Preferred {
-                    break;
-                }
-            }
+/// Orders two patterns that match the same message, the more specific one first.
+pub(crate) fn precedence(one: &Pattern, other: &Pattern) -> Ordering {
+    for ((key, value), (other_key, other_value)) in one.pairs().zip(other.pairs()) {
+        if key != other_key {
+            return key_order(key, other_key);
         }
-        found
+        if value != other_value {
+            return rank(value).cmp(&rank(other_value));
+        }
     }
+    other.pairs().count().cmp(&one.pairs().count())
+}
+
+/// Keeps a message's data from selecting anything but a more specific version of the action that
+/// the caller's pattern names.
+pub(crate) struct Scope<'m, M> {
+    message: &'m M,
+    /// The best match without the data.
+    named: Option<Pattern>,
+}
+
+impl<'m, M: Compared> Scope<'m, M> {
+    /// `matching` are the patterns that accept the message, wherever they are offered.
+    pub(crate) fn new<'p>(message: &'m M, matching: impl Iterator<Item = &'p Pattern>) -> Self {
+        let without_data = matching.filter(|pattern| !pattern.needs_data(message));
+        Scope { message, named: without_data.min_by(|a, b| precedence(a, b)).cloned() }
+    }
+
+    pub(crate) fn includes(&self, pattern: &Pattern) -> bool {
+        !pattern.needs_data(self.message)
+            || self.named.as_ref().is_none_or(|named| pattern.is_within(named))
+    }
+}
+
+/// Sorts an exact value first, and then the globs from the most specific one, with ties by text.
+fn rank(value: &str) -> impl Ord {
+    (is_glob(value), Reverse(specificity(value)), value)
 }
 
 impl<T> Node<T> {
     fn new() -> Node<T> {
         Node { entry: None, choices: Vec::new() }
+    }
+
+    /// The recursion is as deep as the longest pattern: 64 pairs.
+    fn search<'t>(&'t self, message: &impl Compared, found: &mut Vec<&'t (Pattern, T)>) {
+        for choice in &self.choices {
+            let Some(text) = message.compared(&choice.key) else { continue };
+            for next in choice.branches(text) {
+                next.search(message, found);
+            }
+        }
+        found.extend(&self.entry);
     }
 
     fn place(&self, key: &str) -> Result<usize, usize> {
@@ -236,15 +200,6 @@ impl<T> Node<T> {
         Some(removed)
     }
 
-    /// Returns whether removing `patterns` would remove this node.
-    fn leads_only_to(&self, patterns: &[Pattern]) -> bool {
-        self.entry.as_ref().is_none_or(|(pattern, _)| patterns.contains(pattern))
-            && self.choices.iter().all(|choice| {
-                let globs = choice.globs.iter().map(|(_, next)| next);
-                choice.exact.values().chain(globs).all(|next| next.leads_only_to(patterns))
-            })
-    }
-
     fn is_empty(&self) -> bool {
         self.entry.is_none() && self.choices.is_empty()
     }
@@ -273,7 +228,6 @@ impl<T> Choice<T> {
         let place = match self.globs.iter().position(|(glob, _)| **glob == *value) {
             Some(place) => place,
             None => {
-                let rank = |glob: &str| (Reverse(specificity(glob)), glob.to_owned());
                 let place = self.globs.partition_point(|(glob, _)| rank(glob) < rank(value));
                 self.globs.insert(place, (value.into(), Node::new()));
                 place

@@ -83,8 +83,11 @@ impl Pattern {
 
     /// Returns whether the message matches, and its data doesn't lead it to an unrelated action.
     pub(crate) fn accepts(&self, message: &impl Compared) -> bool {
-        self.matches_fields(message)
-            && (!self.needs_data(message) || self.has_pattern_keys(message))
+        self.matches_fields(message) && !self.is_unrelated_to(message)
+    }
+
+    fn is_unrelated_to(&self, message: &impl Compared) -> bool {
+        self.needs_data(message) && !self.has_pattern_keys(message)
     }
 
     fn needs_data(&self, message: &impl Compared) -> bool {

@@ -103,6 +103,7 @@ pub(crate) struct Request<'a> {
     pub(crate) receiver: Option<&'a str>,
     /// The message as JSON.
     act: &'a str,
+    chosen: Option<&'a str>,
     passed: Option<&'a str>,
     pattern_keys: Option<&'a str>,
 }
@@ -263,6 +264,7 @@ impl<'a> Request<'a> {
             deadline: line.get("deadline").map(|deadline| deadline.parse().unwrap_or(0)),
             receiver: line.get("receiver"),
             act,
+            chosen: line.get("chosen"),
             passed: line.get("passed"),
             pattern_keys: line.get("pattern_keys"),
         })
@@ -271,6 +273,12 @@ impl<'a> Request<'a> {
     /// Reads the keys of the message.
     pub(crate) fn message(&self) -> Result<Fields<'a>, String> {
         Fields::read(self.act)
+    }
+
+    /// Reads the pattern by which the caller chose this provider.
+    pub(crate) fn chosen(&self) -> Result<Option<Pattern>, String> {
+        serde_json::from_str(self.chosen.unwrap_or("null"))
+            .map_err(|error| format!("`chosen`: {}", problem(&error)))
     }
 
     /// Reads the metadata that accompanies the message.
@@ -304,6 +312,7 @@ pub(crate) fn request(
     mode: Option<Mode>,
     timeout: Duration,
     metadata: &Metadata,
+    chosen: Option<&Pattern>,
     act: &str,
 ) -> String {
     let Metadata { transaction, custom, passed, .. } = metadata;
@@ -318,8 +327,11 @@ pub(crate) fn request(
     if let Some(mode) = mode.and_then(Mode::as_json) {
         push(&mut line, &[r#","mode":"#, mode]);
     }
+    // Serializing strings does not fail.
+    if let Some(chosen) = chosen {
+        push(&mut line, &[r#","chosen":"#, &serde_json::to_string(chosen).unwrap_or_default()]);
+    }
     if !passed.is_empty() {
-        // Serializing strings does not fail.
         let passed = serde_json::to_string(passed).unwrap_or_default();
         push(&mut line, &[r#","passed":"#, &passed]);
     }

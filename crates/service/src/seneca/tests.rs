@@ -32,7 +32,7 @@ fn written_requests_are_read_back() {
         ..Metadata::default()
     };
     let write = |timeout: Duration, act: &str| {
-        with_id("abc", &request("other/1/2/3", 7, Some(Mode::Act), timeout, &metadata, act))
+        with_id("abc", &request("other/1/2/3", 7, Some(Mode::Act), timeout, &metadata, None, act))
     };
     let act = r#"{"a":1,"b$":2}"#;
     let line = write(timeout, act);

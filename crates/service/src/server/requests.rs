@@ -20,8 +20,11 @@ use crate::net::handshake::{self, Handshake};
 use crate::net::lines::{BUDGET_TIMEOUT, Ending, Line, Lines};
 use crate::net::outbox::Unsent;
 use crate::net::pieces::LineRefused;
+use crate::pattern::Pattern;
+use crate::pattern::matcher::precedence;
 use crate::pool::{Admission, Task};
 use crate::runtime::Runtime;
+use crate::seneca::json::Fields;
 use crate::seneca::{self, Envelope, Mode, Outcome, Request};
 use crate::server::ServerKind;
 use crate::server::caller::{Caller, Stage};
@@ -266,19 +269,25 @@ impl<'a> Requests<'a> {
         };
         let fields = request.message().map_err(unreadable)?;
         let mut metadata = request.metadata(&fields).map_err(unreadable)?;
+        let mut chosen = request.chosen().map_err(unreadable)?;
         let mut budget = &runtime.budget;
         if caller.kind == ServerKind::Plain {
             // Outsiders can neither skip middleware nor use up the members' memory.
+            chosen = None;
             metadata.passed.clear();
             budget = &runtime.plain_budget;
         }
         let fields = fields.with_pattern_keys(metadata.pattern_keys.clone());
+        metadata.is_routed = chosen.is_some();
         let not_found = || ActError::NotFound { message: fields.shown() };
         let is_open = |pattern: &_| runtime.is_open_to_others(pattern, &fields);
         let targets = if request.mode.is_for_all() {
             runtime.actions.find_all(&fields, &metadata.passed, is_open)
+        } else if let Some(chosen) = &chosen {
+            vec![find_chosen(runtime, chosen, &fields, &metadata.passed)?]
         } else {
-            Vec::from_iter(runtime.actions.find_open(&fields, &metadata.passed, is_open))
+            let mut ranked = runtime.actions.ranked(None, &fields, &metadata.passed);
+            Vec::from_iter(ranked.find(|target| is_open(&target.pattern)))
         };
         let action = targets.first().ok_or_else(not_found)?.action.clone();
         let cause = if request.sync { Cause::New } else { Cause::Unconfirmed };
@@ -288,6 +297,9 @@ impl<'a> Requests<'a> {
         let Some(permit) = runtime.work.admit(Role::Provider, cause) else {
             if !request.sync {
                 runtime.counters.refuse("message_dropped", Some(caller.addr), &STOPPING);
+            }
+            if metadata.is_routed {
+                return Err(ActError::vacant());
             }
             // A member gets the same error as if it had already heard of the withdrawal.
             let is_member = request.receiver.is_some();
@@ -359,6 +371,31 @@ pub(crate) fn please_reconnect(runtime: &Runtime, problem: &str) -> Vec<u8> {
     let now = runtime.milliseconds(sync::now());
     let head = Envelope::default().head(&runtime.instance, now);
     seneca::refusal(&head, now, code::RECONNECT, problem)
+}
+
+/// Finds the action that a caller has chosen, or a more specific version that the caller hasn't
+/// heard of yet. A less specific one won't do, because another member may offer the chosen pattern.
+fn find_chosen(
+    runtime: &Runtime,
+    chosen: &Pattern,
+    message: &Fields<'_>,
+    passed: &[Pattern],
+) -> Result<Target, ActError> {
+    let mut is_offered = false;
+    for target in runtime.actions.matching(None, message) {
+        let own = &target.pattern;
+        let is_chosen = own == chosen || runtime.offered_as(own).contains(chosen);
+        let fits = is_chosen || (own.is_within(chosen) && precedence(own, chosen).is_lt());
+        if fits && !passed.contains(own) && runtime.is_open_to_others(own, message) {
+            return Ok(target);
+        }
+        is_offered |= is_chosen;
+    }
+    Err(if is_offered {
+        ActError::NotFound { message: message.shown() }
+    } else {
+        ActError::vacant()
+    })
 }
 
 /// Drops the calls that have expired behind hung handlers. A pool only does so when it gets another

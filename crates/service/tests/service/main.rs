@@ -37,6 +37,7 @@ mod nested_failures;
 mod outliers;
 mod repeats;
 mod reserved;
+mod routing;
 mod sharding;
 mod stats;
 mod stopping;

@@ -277,6 +277,8 @@ pub fn update(
 pub fn join(Join { seeds, timeout_ms }: Join) -> Outcome {
     Outcome::wait(move |agent, client| {
         agent.node.join_unless(&seeds, wait_time(timeout_ms), &|| client.is_gone())?;
+        // The client's next call has to see the actions that came with the join.
+        agent.service.wait_joined(Duration::ZERO)?;
         Ok(joined(&agent.node))
     })
 }

@@ -126,11 +126,8 @@ impl Act {
         let timeout = self.timeout(agent, context);
         let start = Instant::now();
         let time_left = || timeout.saturating_sub(start.elapsed());
-        if self.kind != CallKind::Act {
-            // A call to all handlers would miss the workers that haven't reconnected yet.
-            let restoring = RESTORE_TIME.saturating_sub(agent.started.elapsed());
-            thread::sleep(restoring.min(time_left() / 2));
-        }
+        // Until the workers are back, a call would miss handlers, or go to too general an action.
+        thread::sleep(RESTORE_TIME.saturating_sub(agent.started.elapsed()).min(time_left() / 2));
         let patience = || SETTLE_TIME.saturating_sub(agent.started.elapsed()).min(time_left());
         loop {
             let mut attempt = self.clone();

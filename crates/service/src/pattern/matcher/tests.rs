@@ -23,8 +23,12 @@ fn matcher(patterns: &[&str]) -> Matcher<String> {
     matcher
 }
 
+fn best<'t, T>(matcher: &'t Matcher<T>, message: &impl Compared) -> Option<&'t T> {
+    matcher.matching(message).first().map(|(_, item)| item)
+}
+
 fn found<'t>(matcher: &'t Matcher<String>, text: &str) -> Option<&'t str> {
-    matcher.find(&message(text), &[]).map(|(_, found)| &**found)
+    best(matcher, &message(text)).map(String::as_str)
 }
 
 /// These results were recorded with Seneca 3.38.
@@ -68,15 +72,12 @@ fn selects_the_same_patterns_as_seneca() {
 }
 
 #[test]
-fn backtracks_only_if_nothing_was_found() {
-    // `patrun` 7.3 does not backtrack once it has found a pattern, even if it would find a longer
-    // one.
-    assert_eq!(found(&matcher(&["a:1", "a:1,b:2,c:9", "a:1,c:3"]), "a:1,b:2,c:3"), Some("a:1"));
-    assert_eq!(found(&matcher(&["", "a:1,b:2", "b:3"]), "a:1,b:3"), Some(""));
-    // It backtracks if it has found none.
+fn pattern_that_does_not_match_has_no_effect() {
+    assert_eq!(found(&matcher(&["a:1", "a:1,b:2,c:9", "a:1,c:3"]), "a:1,b:2,c:3"), Some("a:1,c:3"));
+    assert_eq!(found(&matcher(&["", "a:1,b:2", "b:3"]), "a:1,b:3"), Some("b:3"));
     assert_eq!(found(&matcher(&["a:1,b:2", "b:3"]), "a:1,b:3"), Some("b:3"));
     assert_eq!(found(&matcher(&["a:1,b:2,c:9", "a:1,c:3"]), "a:1,b:2,c:3"), Some("a:1,c:3"));
-    assert_eq!(found(&matcher(&["x:1,y:1", "x:*,y:2", "y:2"]), "x:1,y:2"), Some("y:2"));
+    assert_eq!(found(&matcher(&["x:1,y:1", "x:*,y:2", "y:2"]), "x:1,y:2"), Some("x:*,y:2"));
 }
 
 #[test]
@@ -95,7 +96,7 @@ fn most_specific_glob_wins_in_any_order_of_insertion() {
                 matcher.iter().map(|(_, glob)| *glob).collect::<Vec<_>>(),
                 expected[place..]
             );
-            assert_eq!(matcher.find(&message("x:abc"), &[]).map(|(_, found)| *found), Some(glob));
+            assert_eq!(best(&matcher, &message("x:abc")), Some(&glob));
             matcher.remove(&glob.parse().unwrap());
         }
     }
@@ -139,16 +140,12 @@ fn removed_patterns_leave_no_branches() {
 }
 
 #[test]
-fn a_passed_pattern_does_not_hide_the_next_best() {
+fn matches_are_listed_from_the_most_specific() {
     for ranked in [["a:1,b:2", "a:1,c:3", "a:1"], ["a:1,b:2", "a:1,b:*", "a:1"], ["a:1", "b:2", ""]]
     {
         let matcher = matcher(&ranked);
-        let mut passed = Vec::new();
-        for expected in ranked {
-            let (pattern, item) = matcher.find(&message("a:1,b:2,c:3"), &passed).unwrap();
-            assert_eq!(item, expected);
-            passed.push(pattern.clone());
-        }
+        let matching = matcher.matching(&message("a:1,b:2,c:3"));
+        assert_eq!(Vec::from_iter(matching.iter().map(|(_, text)| text)), ranked);
     }
 }
 
@@ -191,13 +188,14 @@ fn worst_case_visits_each_branch_once() {
             pattern.pairs().map(|(key, _)| (key.to_owned(), Value::from("x".repeat(1_000))))
         })
         .collect();
-    assert_eq!(matcher.find(&message, &[]), None);
+    assert_eq!(best(&matcher, &message), None);
 }
 
-/// `tests/seneca/record_patterns.js` recorded these cases with the real `patrun` 7.3.
+/// `tests/seneca/record_patterns.js` recorded these cases with the real `patrun` 7.3, which got only
+/// the patterns that match each message.
 #[test]
 fn finds_the_same_patterns_as_the_real_patrun() {
-    let (mut same, mut more) = (0, 0);
+    let mut compared = 0;
     for line in include_str!("../../../tests/recorded/patrun.jsonl").lines() {
         let line: Vec<Value> = serde_json::from_str(line).unwrap();
         let (patterns, cases) = line.split_first().unwrap();
@@ -218,23 +216,11 @@ fn finds_the_same_patterns_as_the_real_patrun() {
             if message.values().any(|value| value.is_array() || value.is_object()) {
                 continue;
             }
-            match matcher.find(message, &[]) {
-                Some((pattern, _)) if expected == -2 => {
-                    assert!(pattern.matches(message), "{patterns} {case}: {pattern}");
-                    more += 1;
-                }
-                found => {
-                    assert_eq!(
-                        found.map_or(-1, |(_, place)| *place),
-                        expected,
-                        "{patterns} {case}"
-                    );
-                    same += 1;
-                }
-            }
+            assert_eq!(best(&matcher, message).unwrap_or(&-1), &expected, "{patterns} {case}");
+            compared += 1;
         }
     }
-    assert!(same > 3_500 && more > 30, "{same} the same, {more} found besides");
+    assert!(compared > 3_500, "{compared}");
 }
 
 fn pattern() -> impl Strategy<Value = Pattern> {
@@ -284,13 +270,10 @@ proptest! {
         prop_assert_eq!(changed.iter().count(), kept.len());
         prop_assert!(changed.iter().eq(fresh.iter()));
         for message in &asked {
-            let found = changed.find(message, &[]);
-            prop_assert_eq!(found, fresh.find(message, &[]));
-            let is_right = |(pattern, item): (&Pattern, &Pattern)| {
-                pattern.matches(message) && item == pattern
-            };
-            prop_assert!(found.is_none_or(is_right));
-            prop_assert_eq!(found.is_some(), kept.iter().any(|pattern| pattern.matches(message)));
+            let mut expected = Vec::from_iter(kept.iter().copied().filter(|it| it.matches(message)));
+            expected.sort_by(|a, b| precedence(a, b));
+            let found = changed.matching(message).into_iter().map(|(_, item)| item);
+            prop_assert_eq!(Vec::from_iter(found), expected);
         }
     }
 }

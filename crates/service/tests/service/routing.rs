@@ -1,0 +1,151 @@
+//! The most specific pattern wins on every member, also while actions and workers come and go.
+
+use std::thread;
+use std::time::Duration;
+
+use grapevine_service::{Inbox, Service};
+use serde_json::{Value, json};
+
+use crate::common::ms;
+use crate::harness::{
+    LONG, by, caller_and_provider, echo, finds_offers, first, join, server, until, with_others,
+};
+
+const GENERAL: &str = "cmd:tax";
+const GERMAN: &str = "cmd:tax,country:de";
+
+fn start_worker(host: &Service) -> Inbox {
+    let inbox = host.inbox(1);
+    inbox.add(GERMAN, None).unwrap();
+    inbox
+}
+
+fn answer_one(worker: &Inbox) {
+    let call = worker.recv_timeout(LONG).unwrap();
+    let result = serde_json::value::to_raw_value(&json!({"by": "worker"})).unwrap();
+    worker.answer(call.context.id(), Ok(result));
+}
+
+/// Leaves the specific pattern vacant, beside a general action, and waits until `caller` knows.
+fn start_reloading_host(caller: &Service, number: usize) -> Service {
+    let host = join(caller, server());
+    start_worker(&host).withdraw(None, Duration::MAX);
+    echo(&host, GENERAL, "general");
+    finds_offers(caller, GENERAL, number);
+    host
+}
+
+fn who_answers(caller: &Service) -> String {
+    by(&caller.act::<Value>(GERMAN).unwrap()).to_owned()
+}
+
+#[test]
+fn all_members_choose_like_one_that_has_every_action() {
+    let _others = with_others();
+    let seed = first(server());
+    let members = [join(&seed, server()), join(&seed, server()), seed];
+    let whole = first(Service::builder());
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut draw = |values: &[&str]| {
+        let pairs =
+            ["a", "b", "c", "d"].map(|key| format!("{key}:{}", rng.choice(values).unwrap()));
+        Vec::from_iter(pairs.into_iter().filter(|pair| !pair.ends_with(':'))).join(",")
+    };
+    let sets = 0..20;
+    for set in sets.clone() {
+        for member in members.iter().cycle().take(12) {
+            let pairs = draw(&["", "", "", "x", "y", "x*", "*"]);
+            let pattern = format!("_set:{set},{pairs}");
+            echo(member, &pattern, &pattern);
+            echo(&whole, &pattern, &pattern);
+        }
+    }
+    until("all know all", || members.iter().all(|it| it.services() == members[0].services()));
+    for set in sets.cycle().take(300) {
+        let pattern = format!("_set:{set},{}", draw(&["", "x", "x", "y"]));
+        let data = json!({"a": "x", "c": "y"});
+        let call = |from: &Service| from.act::<Value>((&*pattern, &data));
+        for member in &members {
+            assert_eq!(call(member), call(&whole), "{pattern}");
+        }
+    }
+}
+
+#[test]
+fn action_ranks_as_its_pin_on_its_own_member_too() {
+    let _others = with_others();
+    let glob = first(server());
+    let pinned = join(&glob, server().pin(GERMAN));
+    echo(&glob, "cmd:tax,country:*", "glob");
+    echo(&pinned, GENERAL, "pinned");
+    finds_offers(&glob, GERMAN, 1);
+    finds_offers(&pinned, "cmd:tax,country:*", 1);
+    assert_eq!([&glob, &pinned].map(who_answers), ["pinned"; 2]);
+}
+
+#[test]
+fn provider_that_has_lost_the_specific_action_does_not_run_a_general_one() {
+    let _others = with_others();
+    let (caller, steady) = caller_and_provider(server());
+    let changing = join(&caller, server());
+    echo(&steady, GERMAN, "german");
+    echo(&changing, GENERAL, "general");
+    echo(&changing, GERMAN, "german");
+    finds_offers(&caller, GERMAN, 2);
+    // Without gossip, the caller keeps choosing this provider.
+    changing.node().stop();
+    let _ = changing.remove(GERMAN);
+    while caller.stats().failovers == 0 && caller.services().len() == 2 {
+        assert_eq!(who_answers(&caller), "german");
+    }
+}
+
+#[test]
+fn calls_go_elsewhere_while_a_host_has_no_worker() {
+    let _others = with_others();
+    let (caller, healthy) = caller_and_provider(server());
+    echo(&healthy, GERMAN, "german");
+    let reloading = start_reloading_host(&caller, 1);
+    for from in [&caller, &reloading] {
+        finds_offers(from, GERMAN, 2);
+        for key in 0..16 {
+            assert_eq!(who_answers(from), "german");
+            assert_eq!(by(&from.call(GERMAN).shard([key]).send().unwrap()), "german");
+        }
+    }
+}
+
+#[test]
+fn calls_wait_without_asking_and_go_to_the_first_worker_that_returns() {
+    let _others = with_others();
+    let caller = first(Service::builder());
+    let hosts = [1, 2, 3].map(|number| start_reloading_host(&caller, number));
+    thread::scope(|scope| {
+        let callers = [&caller, &hosts[0], &hosts[2]];
+        let calls = callers.map(|from| scope.spawn(|| who_answers(from)));
+        let error = caller.call(GERMAN).timeout(ms(300)).send::<Value>().unwrap_err();
+        assert!(error.code() == "withdrawn" && error.is_not_run(), "{error}");
+        assert_eq!(caller.stats().failovers, 0);
+        // It has room for one call, so the others have to keep waiting.
+        let worker = start_worker(&hosts[2]);
+        for _ in &calls {
+            answer_one(&worker);
+        }
+        assert_eq!(calls.map(|call| call.join().unwrap()), ["worker"; 3]);
+    });
+}
+
+#[test]
+fn waiting_calls_fall_back_once_the_pattern_is_no_longer_offered() {
+    let _others = with_others();
+    let (caller, host) = caller_and_provider(server());
+    echo(&host, GENERAL, "general");
+    let worker = start_worker(&host);
+    finds_offers(&caller, GERMAN, 1);
+    worker.withdraw(None, ms(200));
+    thread::scope(|scope| {
+        for from in [&caller, &host] {
+            scope.spawn(|| assert_eq!(who_answers(from), "general"));
+        }
+    });
+}
