@@ -86,6 +86,9 @@ class Ledger:
                 self.sharing_lines.append((id, Line(float(when), worker, event, parse(data))))
             elif id in self.accounts:
                 self.accounts[id].lines.append(Line(float(when), worker, event, parse(data)))
+                if event == "issued":
+                    # The plan can't know which handler will make a prior call.
+                    self.accounts[id].call.caller = worker
             elif event != "finished":
                 self.strays.append((worker, text))
 

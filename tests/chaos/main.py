@@ -16,12 +16,13 @@ import time
 from pathlib import Path
 
 import raw_clients
+import routes
 from ledger import Ledger
 from plan import AGENTS, CYCLE, DRAIN_SECONDS, MISCHIEF, OPTIONAL, ROUND_SECONDS, SHARERS, WORKERS
 from plan import ATTACH_SECONDS, Call, Operation, Plan, workers_of
-from rules import Audit, Report, check_ejection, check_stop, is_due
+from rules import SLACK, Audit, Report, check_ejection, check_stop, is_due
 from sharing import Sharing
-from units import GRAPEVINE, Unit, Usage
+from units import GRAPEVINE, PORTS, Unit, Usage
 
 # The time for a unit to start, to shut down, to be back in service, or to release its resources.
 PATIENCE = 30
@@ -31,6 +32,10 @@ TICK = 0.02
 # The pause between two operations of a kind: at a worker that is stopping, and during a rollout.
 BUSY_PAUSE = 0.1
 ROLLOUT_PAUSE = 1
+# The time between a worker's calls to the overlapping patterns.
+TAX_INTERVAL = 0.5
+# This is well below the time for which a starting node holds its calls.
+JOIN_DELAY = 1.5
 # Growth that is not a leak: a second connection to and from some members, and allocators' reserves.
 ALLOWANCE = Usage(megabytes=48, threads=16, descriptors=16)
 
@@ -48,15 +53,20 @@ class Driver:
         self.report = Report(options.seed)
         self.sharing = Sharing(self.ledger, self.report, allows_gaps=not options.rollouts)
         self.units = {}
-        # The workers that are being restarted, and get no commands until they are back.
+        # The workers that are being restarted, and only get calls to `tax` until they are back.
         self.away = set()
         self.round_start = 0
 
     async def run(self):
         watcher = asyncio.create_task(self.follow_ledger())
         await self.deploy()
+        load = asyncio.create_task(self.keep_calling())
         if self.options.rollouts:
             await self.roll_out()
+            cancel(load)
+            await self.come_to_rest()
+            for name in ["seed", *AGENTS]:
+                await self.expect_no_failures(name)
             return
         rounds = self.plan.rounds()
         is_full_length = self.options.seconds >= FULL_LENGTH
@@ -77,25 +87,33 @@ class Driver:
             await self.check_sharing()
             await self.come_to_rest()
             await self.check_resources()
+        if "term-agent" not in self.options.without:
+            await self.restart("seed")
+            await self.check_sharing()
         if "term" not in self.options.without:
-            await self.stop_dedicated_nodes()
+            await self.restart_dedicated_nodes()
+        cancel(load)
+        await self.audit_the_rest()
         if is_full_length:
             self.check_coverage()
+
+    async def keep_calling(self):
+        """Doesn't wait for answers or for restarts, so that the load never pauses."""
+        for name in itertools.cycle(WORKERS):
+            self.issue(self.plan.tax(name))
+            await asyncio.sleep(TAX_INTERVAL / len(WORKERS))
 
     async def roll_out(self):
         """Restarts the members one by one under load. Nothing else goes wrong meanwhile."""
         for _ in range(self.options.rollouts):
             async with self.keep_busy(WORKERS, ["call"], ROLLOUT_PAUSE):
                 for name in self.plan.rollout():
-                    if name in AGENTS:
+                    if name not in WORKERS:
                         await self.expect_no_failures(name)
                     await self.restart(name)
                     self.audit()
             await self.check_sharing()
             self.report.coverage["mischief"]["rollout"] += 1
-        await self.come_to_rest()
-        for name in ["seed", *AGENTS]:
-            await self.expect_no_failures(name)
 
     async def restart(self, name):
         outage = self.ledger.begin_outage(name, "term")
@@ -112,12 +130,23 @@ class Driver:
                     await asyncio.sleep(1)
                 await self.restart(name)
 
-    async def stop_dedicated_nodes(self):
-        """Makes sure that every run stops a busy node in every language."""
+    async def restart_dedicated_nodes(self):
+        """Makes sure that every run stops a busy node in every language, and starts one slowly."""
         names = [name for name in WORKERS if not WORKERS[name].agent]
         for name in names:
             self.ledger.begin_outage(name, "term")
         await asyncio.gather(*(self.terminate(self.units[name]) for name in names))
+        await asyncio.gather(self.delay_joins(), *map(self.start, names))
+
+    async def delay_joins(self):
+        """On loopback, a node usually joins before its first call. This pause excuses nothing."""
+        self.units["seed"].signal(signal.SIGSTOP)
+        await asyncio.sleep(JOIN_DELAY)
+        self.units["seed"].signal(signal.SIGCONT)
+
+    async def audit_the_rest(self):
+        # Give the workers time to read their last commands.
+        await asyncio.sleep(SLACK)
         accounts = self.ledger.accounts.values()
         await until(lambda: all(a.first("ended") for a in accounts if a.first("issued")), PATIENCE)
         for account in accounts:
@@ -135,10 +164,10 @@ class Driver:
             settings["key_file"] = self.directory / "keys"
             keygen = [GRAPEVINE, "keygen", "--output", settings["key_file"]]
             subprocess.run(keygen, check=True, capture_output=True)
-        self.units["seed"] = Unit("seed", self.directory, settings)
+        seed = f"127.0.0.1:{next(PORTS)}"
+        self.units["seed"] = Unit("seed", self.directory, {**settings, "bind": seed})
         await self.start("seed")
-        members = await asyncio.to_thread(self.units["seed"].ask, "members")
-        settings = {**settings, "seed": members["members"][0]["peer"]}
+        settings = {**settings, "seed": seed}
         for names in (AGENTS, WORKERS):
             for name in names:
                 self.units[name] = Unit(name, self.directory, settings, self.options.without)
@@ -154,6 +183,11 @@ class Driver:
         unit.destroy()
         self.ledger.ready.discard(name)
         unit.start()
+        if unit.starts > 1:
+            # These calls are the first thing that the new node sees, before it knows its cluster.
+            for worker in workers_of(name):
+                for _ in routes.questions(worker):
+                    self.issue(self.plan.tax(worker))
         end = time.time() + PATIENCE
         while not (name in self.ledger.ready or await self.has_joined(unit)):
             if unit.has_ended() or time.time() > end:
@@ -301,15 +335,14 @@ class Driver:
 
     @contextlib.asynccontextmanager
     async def keep_busy(self, workers, kinds, pause):
-        """Makes the workers write and publish, and `call` or `answer`, until the block ends."""
+        """Makes the workers write and publish, and `call`, `answer` or `tax`, during the block."""
         series = [(name, kind) for name in workers for kind in kinds]
         if "sharing" not in self.options.without:
             series += itertools.product(set(workers) & set(SHARERS), ["set", "publish"])
         tasks = [asyncio.create_task(self.repeat(name, kind, pause)) for name, kind in series]
         yield
         for task in tasks:
-            if not task.cancel():
-                task.result()
+            cancel(task)
 
     async def repeat(self, name, kind, pause):
         while True:
@@ -329,7 +362,7 @@ class Driver:
     async def terminate(self, unit):
         """Stops a unit gracefully, and offers it new work until it has exited."""
         began = time.time() + (DRAIN_SECONDS if unit.name in WORKERS else 0)
-        async with self.keep_busy(workers_of(unit.name), ["call", "answer"], BUSY_PAUSE):
+        async with self.keep_busy(workers_of(unit.name), ["call", "answer", "tax"], BUSY_PAUSE):
             unit.terminate()
             await until(unit.has_ended, PATIENCE)
         self.away.add(unit.name)
@@ -456,6 +489,7 @@ class Driver:
         front_ends = {worker.front_end for worker in WORKERS.values()}
         mischief = set(MISCHIEF) - set(self.options.without)
         expected = {"calls by": front_ends, "runs in": front_ends, "mischief": mischief}
+        expected["patterns"] = set().union(*map(routes.matching, routes.COUNTRIES))
         if "sharing" not in self.options.without:
             sharers = {WORKERS[name].front_end for name in SHARERS}
             expected.update(dict.fromkeys(["writes by", "messages by", "messages to"], sharers))
@@ -478,6 +512,12 @@ def pairs_with(workers):
 
 def has_grown(unit):
     return any(now > then + more for now, then, more in zip(unit.usage(), unit.baseline, ALLOWANCE))
+
+
+def cancel(task):
+    """Cancels an endless task, or raises the exception that has ended it."""
+    if not task.cancel():
+        task.result()
 
 
 async def sleep_until(moment):

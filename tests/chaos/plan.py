@@ -5,14 +5,21 @@ import random
 from dataclasses import dataclass, field
 from typing import Optional
 
+import routes
+
 
 @dataclass(frozen=True)
 class Worker:
     name: str
     front_end: str
+    # This is also the zone of its member.
     half: str
     # The agent that it attaches to, which is a unit of its own.
     agent: Optional[str] = None
+
+    @property
+    def member(self):
+        return self.agent or self.name
 
 
 WORKERS = {
@@ -28,10 +35,12 @@ WORKERS = {
         Worker("asyncio", "asyncio", "west"),
         Worker("node", "node", "west"),
         Worker("shell", "shell", "west", "agent-shell"),
+        Worker("python-seed", "python-attached", "west", "seed"),
         Worker("python-west", "python-attached", "west", "agent-west"),
         Worker("node-west", "node-attached", "west", "agent-west"),
     ]
 }
+# The seed is an agent too, but the rounds spare it, because the driver relies on its answers.
 AGENTS = ["agent-east", "agent-west", "agent-shell"]
 # The workers that use shared keys and topics.
 SHARERS = [name for name in WORKERS if name not in ("c", "seneca")]
@@ -85,8 +94,9 @@ def patterns(name):
     half = WORKERS[name].half
     offers = [("outlier", pool) for pool in (half, "agent-east") if name in POOLS[pool]]
     offers += [("all", half), ("work", half), ("canary", half), ("canary", name), ("work", name)]
+    exact = [f"chaos:{action},pool:{pool}" for action, pool in offers]
     # Only HOSTILE_DATA asks for the first pattern, which would take precedence over the others.
-    return ["admin:reset", *(f"chaos:{action},pool:{pool}" for action, pool in offers)]
+    return ["admin:reset", *routes.served_by(name), *exact]
 
 
 @dataclass
@@ -153,6 +163,7 @@ class Plan:
         self.sharing = SharingPlan(seed)
         self.decks = {}
         self.busy_keys = {name: itertools.cycle(range(BUSY_KEYS)) for name in SHARERS}
+        self.questions = {name: itertools.cycle(routes.questions(name)) for name in WORKERS}
         self.spared = []
         self.units = [name for name in WORKERS if name != "shell"] + AGENTS
         self.random.shuffle(self.units)
@@ -171,7 +182,7 @@ class Plan:
         """Returns the order of a rolling restart: every member, and one attached worker."""
         attached = [name for name in self.units if name in WORKERS and WORKERS[name].agent]
         units = [name for name in self.units if name not in attached]
-        units.append(self.draw("rollout", attached))
+        units += ["seed", self.draw("rollout", attached)]
         return self.random.sample(units, len(units))
 
     def filler(self, name, kind):
@@ -181,9 +192,19 @@ class Plan:
             return Operation(name, "publish")
         if kind == "set":
             return Operation(name, "set", f"busy/{name}/{next(self.busy_keys[name])}")
+        if kind == "tax":
+            return self.tax(name)
         other_half = "west" if WORKERS[name].half == "east" else "east"
         caller, pool = (name, other_half) if kind == "call" else (POOLS[other_half][-1], name)
         return Call(caller, "canary", pool, "sleep", 100, 8000, is_filler=True)
+
+    def tax(self, caller):
+        """Returns a worker's next call to the overlapping patterns."""
+        country, style = next(self.questions[caller])
+        call = Call(caller, "tax", country, timeout=8000, option=style, is_filler=True)
+        if style == "prior":
+            return Call(caller, "tax", country, "nest", 20, 8000, nested=call, is_filler=True)
+        return call
 
     def rounds(self):
         while True:
@@ -296,7 +317,7 @@ class Plan:
             name = worker.name
             calls = [Call(self.caller(name), "canary", name, "sleep", 600, 8000) for _ in range(3)]
             if round.signal.startswith("term"):
-                # This outlasts the time that an agent gives its calls by default.
+                # With its default timeout, a stop has to wait for a slow call too.
                 calls[0].number = 4000
             if "nest" not in self.without:
                 calls.append(self.nest("nest", name))

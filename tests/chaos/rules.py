@@ -3,7 +3,8 @@
 import collections
 import json
 
-from plan import DRAIN_SECONDS, POOLS, WORKERS, workers_of
+import routes
+from plan import DRAIN_SECONDS, POOLS, WORKERS, patterns, workers_of
 
 # Seconds that a process may wait for a core, in addition to the stalls that the driver has noticed.
 SLACK = 0.75
@@ -13,6 +14,8 @@ TELL_SECONDS = 20
 STOP_SECONDS = 2
 EXAMPLES = 2
 NO_ANSWER = ("action_timeout", "connection_lost")
+# What a caller gets while its own node is stopping or gone.
+REFUSALS = ("stopped", "closed", "no output")
 FAILING = ("fail", "refuse", "throw", "unencodable")
 # The limit for results doesn't apply within a process.
 MAY_FAIL = (*FAILING, "oversized", "fail-on")
@@ -47,7 +50,7 @@ class Audit:
         self.ledger = ledger
         self.report = report
         self.call = account.call
-        self.pool = POOLS[self.call.pool]
+        self.pool = list(WORKERS) if self.call.action == "tax" else POOLS[self.call.pool]
         self.issued = account.first("issued")
         self.ended = account.first("ended")
         self.runs = account.all("started")
@@ -69,6 +72,7 @@ class Audit:
         self.starts_in_time()
         self.tells_the_truth()
         self.data_is_only_data()
+        self.runs_the_right_action()
         if self.call.verb == "act":
             self.answer_arrives()
             self.canary_succeeds()
@@ -121,6 +125,8 @@ class Audit:
             is_own = isinstance(result, dict) and result.get("id") == str(self.call.id)
             if not is_own or result.get("by") not in workers or self.call.behavior in FAILING:
                 self.fail("result-is-true", self.provider(), "no run has produced this result")
+            elif result.get("pattern") not in (run.data["pattern"] for run in self.runs):
+                self.fail("result-is-true", self.provider(), "the result names another action")
         denials = sum(1 for answer in answers if answer.get("error", {}).get("not_run"))
         if "answers" in self.outcome and self.is_steady() and len(workers) > len(answers) - denials:
             self.fail("not-run-is-true", self.call.caller, "more handlers ran than it reports")
@@ -131,6 +137,36 @@ class Audit:
         # Every worker serves the action that the data asks for.
         if any(run.worker not in self.pool for run in self.runs):
             self.fail("data-is-data", self.call.caller, "it ran outside its pool")
+
+    def runs_the_right_action(self):
+        caller = self.call.caller
+        for run in self.runs:
+            pattern = run.data["pattern"]
+            allowed = self.allowed_patterns(run.time)
+            if pattern not in allowed:
+                self.fail("right-action", caller, f"it ran {pattern} instead of {allowed[-1]}")
+            elif not self.may_call(run.worker, pattern):
+                self.fail("right-action", run.worker, f"it ran {pattern} despite its pin")
+
+    def allowed_patterns(self, end):
+        """Returns the matching patterns, down to the first that a worker has offered throughout."""
+        if self.call.action != "tax":
+            return [f"chaos:{self.call.action},pool:{self.call.pool}"]
+        matching = routes.matching(self.call.pool)
+        if self.call.option == "prior":
+            passed = self.account.parent.first("started").data["pattern"]
+            matching = [pattern for pattern in matching if pattern != passed]
+        steady = [name for name in WORKERS if not self.ledger.outages_of([name], self.start, end)]
+        for index, pattern in enumerate(matching):
+            if any(self.may_call(name, pattern) for name in steady):
+                return matching[: index + 1]
+        return matching
+
+    def may_call(self, worker, pattern):
+        is_local = WORKERS[worker].member == WORKERS[self.call.caller].member
+        # All members have to agree on a shard's provider, so it must be one that all can call.
+        sees_private = is_local and self.call.option != "shard"
+        return pattern in patterns(worker) and (sees_private or pattern != routes.PRIVATE)
 
     def answer_arrives(self):
         """What a handler returns or throws in time reaches the caller, even during a shutdown."""
@@ -153,7 +189,7 @@ class Audit:
             self.fail(rule, self.provider(), f"the handler answered, but the caller got {code}")
 
     def canary_succeeds(self):
-        is_canary = self.call.action == "canary" and not self.account.is_probe
+        is_canary = self.call.action in ("canary", "tax") and not self.account.is_probe
         if not is_canary or not self.error or self.is_caller_gone():
             return
         if all(map(self.has_left, self.pool)):
@@ -178,6 +214,8 @@ class Audit:
             self.fail("graceful-shutdown", caller, f"it got {code}, which is not a refusal")
         elif len(self.pool) > 1 and not self.ledger.may_refuse(caller, self.start, self.end):
             self.fail("graceful-shutdown", caller, f"it got {code}, but wasn't stopping")
+        elif len(self.pool) > 1 and code not in REFUSALS and not routes.is_limited(caller):
+            self.fail("graceful-shutdown", caller, f"it got {code}, although there was a provider")
 
     def reaches_all(self):
         if not self.ended or self.is_caller_gone() or self.is_delayed():
@@ -210,6 +248,8 @@ class Audit:
         coverage["calls by"][WORKERS[self.call.caller].front_end] += 1
         for run in self.runs:
             coverage["runs in"][WORKERS[run.worker].front_end] += 1
+            if self.call.action == "tax":
+                coverage["patterns"][run.data["pattern"]] += 1
         if self.runs or self.account.first("refused"):
             for kind in {self.call.behavior, self.call.verb, self.call.option} - {"act", "plain"}:
                 coverage["mischief"][kind] += 1
@@ -264,8 +304,8 @@ def sent(outcome):
 def is_due(account, now):
     """Returns whether it is time to check a call. Late starts and second ends need time to show."""
     ended = account.first("ended")
-    is_queued = len(account.all("finished")) < len(POOLS[account.call.pool])
-    if account.call.verb == "tell-all" and is_queued:
+    finished = len(account.all("finished"))
+    if account.call.verb == "tell-all" and finished < len(POOLS[account.call.pool]):
         return now > account.opened + TELL_SECONDS
     return now > account.opened + 9 and (ended is not None or now > account.deadline() + 6)
 
@@ -296,7 +336,7 @@ def check_ejection(accounts, report):
     second_half = accounts[len(accounts) // 2 :]
     runs = [run.worker for account in second_half for run in account.all("started")]
     # The workers behind an agent are one provider, unless they are all that there is.
-    members = {WORKERS[name].agent or name for name in POOLS[call.pool]}
+    members = {WORKERS[name].member for name in POOLS[call.pool]}
     share = len(runs) / (len(members) if len(members) > 1 else len(POOLS[call.pool]))
     count = runs.count(call.victim)
     if count > share / 2:

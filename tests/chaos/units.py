@@ -12,7 +12,8 @@ import sys
 from pathlib import Path
 from typing import NamedTuple
 
-from plan import HOSTILE_DATA, WORKERS, patterns
+from plan import HOSTILE_DATA, WORKERS, patterns, workers_of
+from routes import PIN, PINNED_MEMBERS
 
 SOURCES = Path(__file__).resolve().parent / "workers"
 SENECA = SOURCES.parents[1] / "seneca/node_modules/seneca-3"
@@ -55,9 +56,13 @@ class Unit:
         self.starts += 1
         self.baseline = None
         # Each start is a new member, which takes over its predecessor's port for calls. Its gossip
-        # port is new, so the predecessor stays listed until its failure is detected.
+        # port is new, except for the seed's, so the predecessor stays listed until its failure is
+        # detected.
         ports = {"listen": self.listen, "bind": "127.0.0.1:0"}
         settings = {"name": f"{self.name}-{self.starts}", **ports, **self.settings}
+        settings["zone"] = WORKERS[workers_of(self.name)[0]].half
+        if self.name in PINNED_MEMBERS:
+            settings["pin"] = PIN
         worker = WORKERS.get(self.name)
         environment = {
             **{key: value for key, value in os.environ.items() if not key.startswith("GRAPEVINE_")},
@@ -94,11 +99,11 @@ class Unit:
         os.set_blocking(self.process.stdin.fileno(), False)
 
     def agent_command(self, settings):
-        command = [GRAPEVINE, "agent", f"--control={self.control()}", "--leave-timeout=15s"]
+        command = [GRAPEVINE, "agent", f"--control={self.control()}"]
         command += [f"--{re.sub('[._]', '-', key)}={value}" for key, value in settings.items()]
         if self.name == "agent-shell":
             handler = f"exec '{SOURCES}/worker.sh' handle"
-            command += [f"--serve={pattern}={handler}" for pattern in patterns("shell")]
+            command += [f"--serve={pattern}={handler} '{pattern}'" for pattern in patterns("shell")]
         return command
 
     def control(self):

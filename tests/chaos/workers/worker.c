@@ -12,6 +12,11 @@
 
 enum { THREADS_PER_OFFER = 4, CANCEL_MS = 50, LINE = 1024, REPORT = 16384 };
 
+typedef struct {
+    const char *pattern;
+    gv_calls *offer;
+} served_action;
+
 static const char *name;
 static int ledger;
 static gv_node *node;
@@ -53,8 +58,9 @@ static int call(const char *command, const gv_call *parent) {
     if (is(option, "idempotent")) strcpy(options, "{\"idempotent\":true}");
     if (is(option, "shard")) snprintf(options, LINE, "{\"shard\":\"%s\"}", id);
     if (parent) {
-        snprintf(options, LINE, "{\"for_call\":%" PRIu64 "%s}", parent->id,
-                 is(option, "detached") ? ",\"detached\":true" : "");
+        snprintf(options, LINE, "{\"for_call\":%" PRIu64 "%s%s}", parent->id,
+                 is(option, "detached") ? ",\"detached\":true" : "",
+                 is(option, "prior") ? ",\"prior\":true" : "");
     }
 
     pthread_rwlock_rdlock(&calls_under_way);
@@ -76,9 +82,12 @@ static int call(const char *command, const gv_call *parent) {
         result = gv_act_with(node, message, data, options, timeout);
     }
     if (result) {
-        /* Every worker writes the padding last. */
-        char *padding = strstr(result, ",\"padding\"");
-        if (padding) strcpy(padding, "}");
+        const char *key = ",\"padding\":\"";
+        char *padding = strstr(result, key);
+        if (padding) {
+            const char *rest = strchr(padding + strlen(key), '"') + 1;
+            memmove(padding, rest, strlen(rest) + 1);
+        }
         snprintf(report, REPORT, "{\"%s\":%s}", is(verb, "act") ? "result" : "answers", result);
         gv_free(result);
     }
@@ -94,9 +103,11 @@ static int call(const char *command, const gv_call *parent) {
     return !has_failed;
 }
 
-static void answer(gv_calls *offer, const gv_call *incoming, const char *id, long padding) {
+static void answer(served_action *action, const gv_call *incoming, const char *id, long padding) {
+    gv_calls *offer = action->offer;
     char *result = malloc(LINE + padding);
     char *end = result + sprintf(result, "{\"id\":\"%s\",\"by\":\"%s\"", id, name);
+    end += sprintf(end, ",\"pattern\":\"%s\"", action->pattern);
     if (padding) {
         end += sprintf(end, ",\"padding\":\"");
         memset(end, 'x', padding);
@@ -110,8 +121,9 @@ static void answer(gv_calls *offer, const gv_call *incoming, const char *id, lon
     free(result);
 }
 
-static void handle(gv_calls *offer, const gv_call *incoming) {
-    char id[32], behavior[16], rest[512], data[64];
+static void handle(served_action *action, const gv_call *incoming) {
+    gv_calls *offer = action->offer;
+    char id[32], behavior[16], rest[512], data[LINE];
     long number;
     sscanf(strstr(incoming->message, "\"plan\""), "\"plan\": \"%31s %15s %ld %511[^\"]", id,
            behavior, &number, rest);
@@ -120,7 +132,8 @@ static void handle(gv_calls *offer, const gv_call *incoming) {
         gv_reply_error_with(offer, incoming->id, "chaos", "refused", NULL, 1);
         return;
     }
-    snprintf(data, sizeof data, "{\"left\":%" PRIu64 "}", incoming->timeout);
+    snprintf(data, sizeof data, "{\"left\":%" PRIu64 ",\"pattern\":\"%s\"}", incoming->timeout,
+             action->pattern);
     record("started", id, data);
     if (is(behavior, "exit")) _exit(3);
     if (is(behavior, "hang")) return;
@@ -140,13 +153,14 @@ static void handle(gv_calls *offer, const gv_call *incoming) {
     }
     int is_padded = is(behavior, "large") || is(behavior, "oversized");
     if (fails) gv_reply_error(offer, incoming->id, "chaos", "failed");
-    else answer(offer, incoming, id, is_padded ? number : 0);
+    else answer(action, incoming, id, is_padded ? number : 0);
 }
 
-static void *serve(void *offer) {
+static void *serve(void *argument) {
+    served_action *action = argument;
     gv_call *incoming;
-    while ((incoming = gv_next_call(offer, -1))) {
-        handle(offer, incoming);
+    while ((incoming = gv_next_call(action->offer, -1))) {
+        handle(action, incoming);
         gv_free(incoming);
     }
     return NULL;
@@ -180,8 +194,10 @@ int main(int count, char **patterns) {
         return 1;
     }
     for (int i = 1; i < count; i++) {
-        gv_calls *offer = gv_offer(node, patterns[i]);
-        for (int j = 0; j < THREADS_PER_OFFER; j++) spawn(serve, offer);
+        served_action *action = malloc(sizeof *action);
+        action->pattern = patterns[i];
+        action->offer = gv_offer(node, patterns[i]);
+        for (int j = 0; j < THREADS_PER_OFFER; j++) spawn(serve, action);
     }
     record("ready", "-", "{}");
     spawn(read_commands, stdin);
@@ -189,7 +205,7 @@ int main(int count, char **patterns) {
     int received;
     sigwait(&signals, &received);
     sleep_ms(1000);
-    if (gv_leave(node, 15000) < 0) fprintf(stderr, "%s\n", gv_error());
+    if (gv_leave(node, -1) < 0) fprintf(stderr, "%s\n", gv_error());
     pthread_rwlock_wrlock(&calls_under_way);
     _exit(0);
 }

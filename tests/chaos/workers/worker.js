@@ -57,7 +57,7 @@ async function call(command, send) {
   }
 }
 
-async function handle({ plan }, left, send) {
+async function handle(pattern, { plan }, left, send) {
   const [id, behavior, digits, ...words] = plan.split(' ')
   const number = Number(digits)
   const rest = words.join(' ')
@@ -66,8 +66,8 @@ async function handle({ plan }, left, send) {
     record('refused', id)
     throw failure({ notRun: true })
   }
-  record('started', id, { left })
-  const result = { id, by: NAME }
+  record('started', id, { left, pattern })
+  const result = { id, by: NAME, pattern }
   try {
     switch (behavior) {
       case 'sleep':
@@ -141,7 +141,7 @@ async function startNode(settings) {
       const plain = ({ error, result }) => (error ? { error: describe(error) } : { result })
       return { answers: answers.map(plain) }
     }
-    if (option === 'idempotent' || option === 'detached') options[option] = true
+    if (['idempotent', 'detached', 'prior'].includes(option)) options[option] = true
     if (option === 'shard') options.shard = id
     if (option === 'cancel') options.signal = AbortSignal.timeout(CANCEL_MS)
     try {
@@ -152,9 +152,9 @@ async function startNode(settings) {
     }
   }
   for (const pattern of patterns) {
-    await node.serve(pattern, (message, { timeout }) => handle(message, timeout, send))
+    await node.serve(pattern, (message, { timeout }) => handle(pattern, message, timeout, send))
   }
-  return { send, operate: await share(node), leave: () => node.leave() }
+  return { send, sharing: share(node), leave: () => node.leave() }
 }
 
 async function startSeneca(settings) {
@@ -163,8 +163,9 @@ async function startSeneca(settings) {
     const message = { ...command.message, timeout$: command.timeout }
     if (command.option === 'idempotent') message.idempotent$ = true
     if (command.option === 'shard') message.shard$ = command.id
+    const method = command.option === 'prior' ? 'prior' : 'act'
     return new Promise((resolve, reject) => {
-      instance.act(message, (error, result) => {
+      instance[method](message, (error, result) => {
         if (error) reject(Object.assign(new Error(error.message), { code: error.code }))
         else resolve({ result })
       })
@@ -172,7 +173,8 @@ async function startSeneca(settings) {
   }
   for (const pattern of patterns) {
     seneca.add(pattern, function (message, reply, meta) {
-      handle(message, meta.timeout, sendWith(this)).then((result) => reply(null, result), reply)
+      const handled = handle(pattern, message, meta.timeout, sendWith(this))
+      handled.then((result) => reply(null, result), reply)
     })
   }
   await new Promise((resolve) => seneca.ready(resolve))
@@ -180,23 +182,22 @@ async function startSeneca(settings) {
   const args = Object.entries(settings)
     .filter(([name]) => name !== 'listen' && name !== 'bind')
     .map(option)
-    .concat('--leave-timeout=15s')
   const member = await grapevine(seneca).start({ pin: patterns, args })
   return { send: sendWith(seneca), leave: () => member.close() }
 }
 
 async function main() {
   const settings = Object.fromEntries(CHAOS_SETTINGS.split(' ').map((pair) => pair.split('=')))
-  const { send, operate, leave } = await (CHAOS_SENECA ? startSeneca : startNode)(settings)
+  const { send, sharing, leave } = await (CHAOS_SENECA ? startSeneca : startNode)(settings)
   process.on('SIGTERM', async () => {
     await sleep(1000)
     await leave().catch(console.error)
     while (callsUnderWay > 0) await sleep(20)
     process.exit(0)
   })
-  record('ready', '-')
+  Promise.resolve(sharing).then(() => record('ready', '-'))
   for await (const command of createInterface({ input: process.stdin })) {
-    if (/^(set|delete|list|publish) /.test(command)) operate(command)
+    if (/^(set|delete|list|publish) /.test(command)) sharing.then((operate) => operate(command))
     else call(command, send).catch(() => {})
   }
   process.exit(1)

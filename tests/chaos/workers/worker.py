@@ -5,6 +5,7 @@ With CHAOS_CONTROL the worker attaches to an agent, and with CHAOS_ASYNC it uses
 
 import asyncio
 import contextlib
+import functools
 import json
 import os
 import queue
@@ -59,6 +60,7 @@ class Command:
             "idempotent": {"idempotent": True},
             "shard": {"shard": self.id},
             "detached": {"detached": True},
+            "prior": {"prior": True},
         }.get(self.option, {})
         self.report = {"canceled": True}
 
@@ -121,13 +123,14 @@ def plain(answer):
 class Plan:
     """What a handler does. As a context manager, it records the start and the end of the run."""
 
-    def __init__(self, call):
+    def __init__(self, pattern, call):
+        self.pattern = pattern
         self.call = call
         self.id, self.behavior, number, self.rest = call.message["plan"].split(" ", 3)
         self.number = int(number)
 
     def __enter__(self):
-        record("started", self.id, {"left": self.call.timeout * 1000})
+        record("started", self.id, {"left": self.call.timeout * 1000, "pattern": self.pattern})
 
     def __exit__(self, *error):
         record("finished", self.id)
@@ -143,7 +146,7 @@ class Plan:
         return self.number / 1000 if sleeps else 0
 
     def result(self):
-        result = {"id": self.id, "by": NAME}
+        result = {"id": self.id, "by": NAME, "pattern": self.pattern}
         if self.behavior == "fail" or (self.behavior == "fail-on" and self.rest == NAME):
             raise grapevine.Error("chaos", "failed")
         if self.behavior == "throw":
@@ -157,8 +160,8 @@ class Plan:
         return result
 
 
-def handle(call):
-    plan = Plan(call)
+def handle(pattern, call):
+    plan = Plan(pattern, call)
     if plan.behavior == "refuse":
         return plan.refuse()
     with plan:
@@ -168,8 +171,8 @@ def handle(call):
         return plan.result()
 
 
-async def handle_async(call):
-    plan = Plan(call)
+async def handle_async(pattern, call):
+    plan = Plan(pattern, call)
     if plan.behavior == "refuse":
         return plan.refuse()
     with plan:
@@ -257,15 +260,15 @@ async def main():
     terminated = asyncio.Event()
     loop.add_signal_handler(signal.SIGTERM, terminated.set)
     for pattern in sys.argv[1:]:
-        node.serve(pattern, handle_async if IS_ASYNC else handle)
+        node.serve(pattern, functools.partial(handle_async if IS_ASYNC else handle, pattern))
+    threading.Thread(target=read_commands, args=[loop], daemon=True).start()
     await asyncio.to_thread(share, loop)
     record("ready", "-")
-    threading.Thread(target=read_commands, args=[loop], daemon=True).start()
 
     await terminated.wait()
     await asyncio.sleep(1)
     try:
-        await (node.leave_async(15) if IS_ASYNC else asyncio.to_thread(node.leave, 15))
+        await (node.leave_async() if IS_ASYNC else asyncio.to_thread(node.leave))
     except grapevine.Error as error:
         print(error, file=sys.stderr)
     while True:

@@ -33,11 +33,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let service = settings.start()?;
     let service = SERVICE.get_or_init(|| service);
     for pattern in env::args().skip(1) {
-        service.add(pattern.as_str(), handle)?;
+        service.add(pattern.clone(), move |message| handle(&pattern, message))?;
     }
-    let operations = share(service.node())?;
-    record("ready", "-", json!({}));
 
+    let (operations, queue) = mpsc::channel();
     thread::spawn(move || {
         for command in io::stdin().lines().map_while(Result::ok) {
             if matches!(command.split(' ').next(), Some("set" | "delete" | "list" | "publish")) {
@@ -48,6 +47,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
         process::exit(1);
     });
+    share(service.node(), queue)?;
+    record("ready", "-", json!({}));
+
     while !terminated.load(Ordering::Relaxed) {
         thread::sleep(Duration::from_millis(20));
     }
@@ -59,8 +61,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     process::exit(0)
 }
 
-/// Watches the shared keys and subscribes. Returns the queue of operations to carry out.
-fn share(node: &Node) -> Result<mpsc::Sender<String>, grapevine::Error> {
+/// Watches the shared keys, subscribes, and starts to carry out the operations in `commands`.
+fn share(node: &Node, commands: mpsc::Receiver<String>) -> Result<(), grapevine::Error> {
     record("following", "-", json!({}));
     let shared = SharedKeys::new(node)?;
     let topic = Topic::new(node, "chaos")?;
@@ -79,7 +81,6 @@ fn share(node: &Node) -> Result<mpsc::Sender<String>, grapevine::Error> {
         }
     });
 
-    let (sender, commands) = mpsc::channel::<String>();
     thread::spawn(move || {
         for command in commands {
             let words: Vec<&str> = command.split(' ').collect();
@@ -101,7 +102,7 @@ fn share(node: &Node) -> Result<mpsc::Sender<String>, grapevine::Error> {
             record("done", id, report);
         }
     });
-    Ok(sender)
+    Ok(())
 }
 
 fn call(command: &str) -> Result<(), ActError> {
@@ -116,6 +117,7 @@ fn call(command: &str) -> Result<(), ActError> {
         "idempotent" => call.idempotent(),
         "shard" => call.shard(id),
         "detached" => call.detached(),
+        "prior" => call.prior(),
         _ => call,
     };
 
@@ -143,7 +145,7 @@ fn call(command: &str) -> Result<(), ActError> {
     outcome.map(drop)
 }
 
-fn handle(message: Value) -> Result<Value, Failure> {
+fn handle(pattern: &str, message: Value) -> Result<Value, Failure> {
     let plan = message["plan"].as_str().unwrap();
     let words: Vec<&str> = plan.splitn(4, ' ').collect();
     let [id, behavior, number, rest] = words[..] else { panic!("{plan}") };
@@ -152,10 +154,10 @@ fn handle(message: Value) -> Result<Value, Failure> {
         return Err(Failure::new("chaos", "refused").not_run());
     }
     let time_left = Context::current().unwrap().time_left();
-    record("started", id, json!({ "left": time_left.as_millis() }));
+    record("started", id, json!({ "left": time_left.as_millis(), "pattern": pattern }));
     let _run = Run(id);
 
-    let mut result = json!({ "id": id, "by": *NAME });
+    let mut result = json!({ "id": id, "by": *NAME, "pattern": pattern });
     let is_victim = rest == *NAME;
     match behavior {
         "sleep" | "late" | "hang" => thread::sleep(milliseconds(number)),

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The shell worker of the chaos test. ../README.md describes what every worker does.
-# With the argument `handle` it is the command of `--serve`, and otherwise it reads commands.
+# With the arguments `handle PATTERN` it is the command of `--serve`, and otherwise reads commands.
 export LC_ALL=C
 
 record() { # EVENT ID [JSON]
@@ -20,7 +20,7 @@ call() { # VERB TIMEOUT OPTION ACTION POOL PLAN...
   local command=("$GRAPEVINE" "$1" --json --timeout "$2ms" "chaos:$4,pool:$5")
   command+=("{\"plan\":\"${*:6}\",${CHAOS_DATA:1}")
   case $3 in
-    idempotent | detached) command+=("--$3") ;;
+    idempotent | detached | prior) command+=("--$3") ;;
     shard) command+=(--shard "$id") ;;
     cancel) command=(timeout 0.05 "${command[@]}") ;;
   esac
@@ -32,12 +32,13 @@ call() { # VERB TIMEOUT OPTION ACTION POOL PLAN...
   return "$status"
 }
 
-handle() {
+handle() { # PATTERN
   local message id behavior number rest
   read -r message
   message=${message#*'"plan":"'}
   read -r id behavior number rest <<< "${message%%'"'*}"
-  record started "$id"
+  local fields="\"id\":\"$id\",\"by\":\"$CHAOS_WORKER\",\"pattern\":\"$1\""
+  record started "$id" "{\"pattern\":\"$1\"}"
   trap "record finished $id" EXIT
   case $behavior in
     sleep | late | hang) sleep "$(seconds "$number")" ;;
@@ -53,7 +54,7 @@ handle() {
       kill -KILL $$
       ;;
     large | oversized)
-      printf '{"id":"%s","by":"%s","padding":"' "$id" "$CHAOS_WORKER"
+      printf '{%s,"padding":"' "$fields"
       head -c "$number" /dev/zero | tr '\0' x
       echo '"}'
       return
@@ -64,7 +65,7 @@ handle() {
       call $rest || exit 1
       ;;
   esac
-  echo "{\"id\":\"$id\",\"by\":\"$CHAOS_WORKER\"}"
+  echo "{$fields}"
 }
 
 operate() { # VERB ID KEY
@@ -102,7 +103,7 @@ subscribe() {
 }
 
 if [ "$1" = handle ]; then
-  handle
+  handle "$2"
 else
   export GRAPEVINE_CONTROL=$CHAOS_CONTROL
   record following -
