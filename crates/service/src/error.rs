@@ -128,6 +128,12 @@ impl ActError {
         self.code() == code::VACANT && self.is_not_run()
     }
 
+    /// Returns whether the provider that has refused the call may take it a moment later.
+    pub(crate) fn is_temporary(&self) -> bool {
+        matches!(self.code(), code::VACANT | code::WITHDRAWN | code::OVERLOADED)
+            && self.is_not_run()
+    }
+
     /// Returns whether another provider should get the call. An invalid message hasn't run either,
     /// but it is the caller's mistake.
     pub(crate) fn should_fail_over(&self) -> bool {

@@ -38,7 +38,8 @@ use seed::Seed;
 
 /// A node warns if no seed has answered after this time.
 const SEED_TIMEOUT: Duration = Duration::from_secs(5);
-/// A node that hasn't joined after this time falls back on its saved table.
+/// A node that hasn't joined after this time falls back on its saved table, and on the
+/// actions that it knows.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A contact that comes back later than this is a replay.
 const MAX_ECHO_DELAY: Duration = Duration::from_millis(50);
@@ -150,9 +151,10 @@ impl Joiner {
         self.get(id).is_done()
     }
 
-    /// Whether the initial join has found nobody to fetch from, and a cold start can't explain it.
+    /// Whether the initial join has found nobody to fetch from, although it has had time.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
-        self.initial.is_searching() && now >= self.initial.end_of_cold_start()
+        let due = self.initial.end_of_cold_start().min(self.started() + OFFLINE_TIMEOUT);
+        self.initial.is_searching() && now >= due
     }
 
     pub(super) fn is_joining(&self) -> bool {

@@ -85,11 +85,13 @@ struct Candidate {
 /// The providers that were tried.
 #[derive(Default)]
 pub(super) struct Tried {
-    /// The pattern of the current round, in which each place gets one chance.
+    /// The pattern of the current round.
     pattern: Option<Pattern>,
+    /// The places that get another chance in the next round, where `None` is this node.
+    postponed: Vec<Option<Arc<Provider>>>,
     /// Whether a place had no handler in this round, although it seemed to have one.
     has_met_vacancy: bool,
-    /// The providers that must not be tried again in this round.
+    /// The providers that must not be tried again, at least in this round.
     excluded: Vec<Arc<Provider>>,
     /// The providers whose connection broke, perhaps due to a restart. They are tried once more if
     /// there are no others.
@@ -317,11 +319,10 @@ impl Attempt {
             if !route.expects_worker() && !tried.has_met_vacancy {
                 return None;
             }
-            let was_refused = tried.is_refused_here || !tried.excluded.is_empty();
-            let retry_at = if was_refused {
-                self.deadline.min(sync::now() + RETRY_PERIOD)
-            } else {
+            let retry_at = if tried.postponed.is_empty() {
                 self.deadline
+            } else {
+                self.deadline.min(sync::now() + RETRY_PERIOD)
             };
             let pattern = &route.pattern;
             log_limited!(Level::Debug, pattern, "a call waits for the next worker for {pattern}");
@@ -336,14 +337,18 @@ impl Attempt {
 
     /// Chooses among the route's places that have a handler and haven't refused the call.
     fn place(&self, route: &Route, tried: &Tried, avoided: &[Arc<Provider>]) -> Option<Place> {
-        let own = route.own.clone().filter(|own| !tried.is_refused_here && !own.is_vacant);
+        // The next worker is a better last resort than a place that hangs or keeps failing.
+        let can_wait = route.expects_worker() || tried.has_met_vacancy;
+        let is_shunned = |record| can_wait && self.health_in(record).is_ejected();
+        let own =
+            route.own.as_ref().filter(|own| !own.is_vacant && !is_shunned(&own.action.record));
+        let own = own.filter(|_| !tried.is_refused_here).cloned();
         if route.offers().is_empty() {
             return own.map(Place::Local);
         }
         let offers = route.offers().iter().filter(|offer| {
-            !offer.is_vacant
-                && !tried.has_excluded(&offer.provider)
-                && !offer.provider.is_among(avoided)
+            let is_tried = tried.has_excluded(&offer.provider) || offer.provider.is_among(avoided);
+            !is_tried && !offer.is_vacant && !is_shunned(&offer.record)
         });
         if let Some(key) = &self.shard {
             return self.shard_place(key, own, offers);
@@ -548,9 +553,12 @@ impl Tried {
     fn begin_round(&mut self, pattern: &Pattern) {
         self.pattern = Some(pattern.clone());
         self.has_met_vacancy = false;
-        self.is_refused_here = false;
-        self.excluded.clear();
-        self.problems.clear();
+        for place in self.postponed.drain(..) {
+            match place {
+                Some(provider) => self.excluded.retain(|it| !Arc::ptr_eq(it, &provider)),
+                None => self.is_refused_here = false,
+            }
+        }
     }
 
     /// Allows one more local attempt, because there may be other workers.
@@ -587,11 +595,17 @@ impl Tried {
 
     fn on_refused_here(&mut self, error: ActError) {
         self.is_refused_here = true;
+        if error.is_temporary() {
+            self.postponed.push(None);
+        }
         self.note_refusal(error);
     }
 
     fn on_refused(&mut self, provider: &Arc<Provider>, error: ActError) {
         self.excluded.push(provider.clone());
+        if error.is_temporary() {
+            self.postponed.push(Some(provider.clone()));
+        }
         self.note_refusal(error);
     }
 

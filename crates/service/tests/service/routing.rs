@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use grapevine_service::{Inbox, Service};
+use grapevine_service::{Failure, Inbox, Service};
 use serde_json::{Value, json};
 
 use crate::common::ms;
@@ -148,4 +148,31 @@ fn waiting_calls_fall_back_once_the_pattern_is_no_longer_offered() {
             scope.spawn(|| assert_eq!(who_answers(from), "general"));
         }
     });
+}
+
+#[test]
+fn waiting_call_does_not_return_to_a_handler_that_has_refused_it() {
+    let _others = with_others();
+    let (caller, refusing) = caller_and_provider(server());
+    refusing.add(GERMAN, |_: Value| Err::<(), _>(Failure::new("no", "no").not_run())).unwrap();
+    let _reloading = start_reloading_host(&caller, 1);
+    finds_offers(&caller, GERMAN, 2);
+    caller.call(GERMAN).timeout(ms(800)).send::<Value>().unwrap_err();
+    assert!(refusing.stats().requests <= 1);
+}
+
+#[test]
+fn calls_wait_for_the_next_worker_rather_than_go_to_an_ejected_provider() {
+    let _others = with_others();
+    let (caller, broken) = caller_and_provider(server());
+    broken.add(GERMAN, |_: Value| Err::<(), _>(Failure::new("broken", "no"))).unwrap();
+    let host = join(&caller, server());
+    echo(&host, GERMAN, "german");
+    finds_offers(&caller, GERMAN, 2);
+    until("it is ejected", || caller.act::<Value>(GERMAN).is_err() && caller.stats().ejections > 0);
+    let _reloading = start_reloading_host(&caller, 1);
+    host.close();
+    finds_offers(&caller, GERMAN, 2);
+    let error = caller.call(GERMAN).timeout(ms(200)).send::<Value>().unwrap_err();
+    assert_eq!(error.code(), "withdrawn");
 }
