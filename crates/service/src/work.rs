@@ -1,7 +1,7 @@
 //! The calls in progress, and the phase that decides whether another one may begin.
 //!
-//! A draining service only accepts what its earlier calls may depend on. Its work can then only
-//! shrink, however much more it is offered.
+//! A draining service only accepts calls while it is waiting for earlier ones, so its work comes to
+//! an end however much more it is offered.
 
 use std::sync::Arc;
 
@@ -32,6 +32,9 @@ pub(crate) enum Cause {
     New,
     /// It is a message from outside the cluster, whose sender wouldn't learn of a refusal.
     Unconfirmed,
+    /// It is new work from an application that outlives this service, such as an agent's client.
+    /// That application would stand still for as long as someone else's slow call delays the stop.
+    Bystander,
     /// It has no context, but comes from an application whose handlers may not pass theirs on.
     PossiblyNested,
     /// A handler makes it, but it can outlast that handler. Since [`Phase::Finishing`], `depth`
@@ -89,6 +92,8 @@ struct State {
     all: Calls,
     /// The calls that were accepted while queued ones could still start.
     early: Calls,
+    /// Whether the drain is about to time out, which would cut off a call that begins now.
+    is_nearly_over: bool,
 }
 
 /// Counts a call as in progress until it is dropped.
@@ -96,6 +101,7 @@ pub struct Permit {
     work: Arc<Work>,
     role: Role,
     is_early: bool,
+    is_bystander: bool,
 }
 
 impl Work {
@@ -125,6 +131,10 @@ impl Work {
         self.0.lock().all
     }
 
+    pub(crate) fn refuse_bystanders(&self) {
+        self.0.lock().is_nearly_over = true;
+    }
+
     /// The least need that still keeps a call in its queue.
     pub(crate) fn required_need(&self) -> Need {
         let state = self.0.lock();
@@ -144,12 +154,19 @@ impl Work {
             (Phase::Running, _) => true,
             (Phase::Closed, _) | (_, Cause::New) => false,
             (phase, Cause::Unconfirmed) => phase == Phase::Draining || !state.early.is_empty(),
+            (_, Cause::Bystander) => !state.early.is_empty() && !state.is_nearly_over,
             (_, Cause::PossiblyNested) => state.early.incoming > 0,
             (_, Cause::Detached { depth }) => depth < MAX_DETACHED_DEPTH,
             (_, Cause::Nested) => true,
         };
-        let is_early = state.phase < Phase::Finishing;
-        is_allowed.then(|| self.count(&mut state, role, is_early))
+        if !is_allowed {
+            return None;
+        }
+        let is_bystander = cause == Cause::Bystander;
+        let is_early = state.phase < Phase::Finishing && !is_bystander;
+        let mut permit = self.count(&mut state, role, is_early);
+        permit.is_bystander = is_bystander;
+        Some(permit)
     }
 
     fn count(self: &Arc<Self>, state: &mut State, role: Role, is_early: bool) -> Permit {
@@ -157,7 +174,7 @@ impl Work {
         if is_early {
             *state.early.of(role) += 1;
         }
-        Permit { work: self.clone(), role, is_early }
+        Permit { work: self.clone(), role, is_early, is_bystander: false }
     }
 }
 
@@ -165,6 +182,11 @@ impl Permit {
     /// Whether the call was accepted before [`Phase::Finishing`].
     pub(crate) fn is_early(&self) -> bool {
         self.is_early
+    }
+
+    /// See [`Cause::Bystander`].
+    pub(crate) fn is_bystander(&self) -> bool {
+        self.is_bystander
     }
 
     /// A permit for a local handler that this call runs.

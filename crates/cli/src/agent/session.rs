@@ -56,6 +56,8 @@ struct Session {
     import: PendingImport,
     /// Whether the client has outlived an earlier agent.
     is_resumed: bool,
+    /// Whether the client will carry on with the next agent.
+    will_resume: bool,
     /// Whether the client has begun the leave with `drain`, and has yet to send `leave`.
     owes_leave: bool,
     /// Requests stop waiting when this is dropped.
@@ -210,6 +212,7 @@ impl Session {
             known: KnownView::default(),
             import: PendingImport::default(),
             is_resumed: false,
+            will_resume: false,
             owes_leave: false,
             interest: Interest::new(agent),
             keep_open: None,
@@ -363,6 +366,7 @@ impl Session {
 
     fn resume(&mut self, Resume { waited_ms, first }: Resume) -> Outcome {
         self.is_resumed = !first;
+        self.will_resume = true;
         self.agent.add_resuming(&self.replies);
         self.interest.waiting_since =
             waited_ms.and_then(|_| Instant::now().checked_sub(wait_time(waited_ms)));
@@ -392,6 +396,9 @@ impl Session {
         let memory = quotas.held_bytes.take_if_large(self.client, act.bytes)?;
         act.is_resumed = self.is_resumed;
         act.set_default_worker(self.offers.worker());
+        if self.will_resume {
+            act.mark_as_bystander();
+        }
         act.accept(&self.agent);
         self.reply_later("call", id, Some(share), move |agent| {
             let _memory = memory;

@@ -153,6 +153,8 @@ impl Attempt {
                 | ActError::Unreachable { .. }
                 | ActError::Overloaded { .. },
             ) if runtime.is_closed() => Err(ActError::Stopped),
+            // The next agent may have the action.
+            Err(ActError::NotFound { .. }) if self.permit.is_bystander() => Err(ActError::Stopped),
             Err(error) if error.is_withdrawn() && runtime.work.phase() > Phase::Running => {
                 Err(ActError::Stopped)
             }
@@ -494,6 +496,11 @@ impl Attempt {
 
     /// Gives the call to a local action. Returns `None` if a remote provider should be tried.
     fn try_here(&self, target: Target, tried: &mut Tried) -> Result<Option<String>, ActError> {
+        if self.permit.is_bystander() {
+            // The service is stopping, and its handlers take no new work.
+            tried.on_refused_here(ActError::Stopped);
+            return Ok(None);
+        }
         match self.local_call().start(target).wait() {
             Err(error) if error.should_fail_over() => {
                 tried.on_refused_here(error);

@@ -86,6 +86,10 @@ pub struct CallOptions {
     /// [inboxes](crate::Service::worker_inbox) while they drain.
     #[doc(hidden)]
     pub worker: Option<u64>,
+    /// Whether the caller keeps running when this service stops.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub is_bystander: bool,
     /// See [`Service::admit`](crate::Service::admit).
     #[doc(hidden)]
     #[serde(skip)]
@@ -105,6 +109,7 @@ impl CallOptions {
             detached: self.detached || earlier.detached,
             for_call: self.for_call.or(earlier.for_call),
             worker: self.worker.or(earlier.worker),
+            is_bystander: self.is_bystander || earlier.is_bystander,
             permit: self.permit.or(earlier.permit),
         }
     }
@@ -449,7 +454,12 @@ pub(crate) fn admit(
     };
     // The cause only matters during a drain, and finding it takes the locks of the inboxes.
     let admit = |cause| runtime.work.admit(Role::Caller, cause);
-    admit(Cause::New).or_else(|| admit(cause())).map(Arc::new).ok_or(ActError::Stopped)
+    let as_bystander = || options.is_bystander.then_some(Cause::Bystander).and_then(admit);
+    admit(Cause::New)
+        .or_else(|| admit(cause()))
+        .or_else(as_bystander)
+        .map(Arc::new)
+        .ok_or(ActError::Stopped)
 }
 
 /// Returns the time limit that a nested call inherits from the handler making it.

@@ -76,6 +76,11 @@ impl Act {
         self.options.worker.get_or_insert(worker);
     }
 
+    /// Lets the call go to another member while the agent is waiting to stop.
+    pub fn mark_as_bystander(&mut self) {
+        self.options.is_bystander = self.kind == CallKind::Act && !self.is_nested();
+    }
+
     /// Admits the call and resolves `for_call` in request order, because a `leave` or the reply to
     /// that call may be read before this call's thread has started.
     pub fn accept(&mut self, agent: &Agent) {

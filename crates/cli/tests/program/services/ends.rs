@@ -259,3 +259,24 @@ fn stopping_agent_tells_its_clients_what_to_give_back_and_to_repeat() {
     operator.done(json!({"do": "leave"}));
     assert_eq!(caller.rest(), [json!({"event": "goodbye"})]);
 }
+
+#[test]
+fn attached_client_calls_other_members_while_its_agent_waits_for_a_slow_call() {
+    let server = serving(&[], &[]);
+    let mut remote = server.connect();
+    serve(&mut remote, "at:peer");
+    let agent = Agent::join(&server, &["--leave-timeout", "1m"]);
+    let [mut slow, mut client, mut operator] = [(); 3].map(|()| agent.connect());
+    serve(&mut slow, "at:home");
+    client.done(json!({"do": "resume", "first": true}));
+    client.done(json!({"do": "wait_for", "message": "at:peer"}));
+    client.done(json!({"do": "tell_all", "message": "at:home"}));
+    operator.send(json!({"id": 1, "do": "leave"}).to_string() + "\n");
+    until("it is leaving", || client.done(json!({"do": "health"}))["health"] == "leaving");
+
+    refusal("stopped", &client.ask(act("at:home")));
+    client.send(act("at:peer").to_string() + "\n");
+    let call = remote.event(json!({"event": "call"}));
+    remote.done(json!({"do": "reply", "call": call["call"], "result": [1]}));
+    assert_eq!(client.reply()["result"], json!([1]));
+}
