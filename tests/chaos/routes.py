@@ -21,7 +21,7 @@ ROUTES = {
     # These are in both.
     "chaos:tax,pool:fr": ["seneca", "asyncio", "node-west"],
     "chaos:tax,pool:d*": ["rust", "python", "asyncio", "asyncio-east", "node-west"],
-    PRIVATE: ["asyncio", "node-east"],
+    PRIVATE: ["asyncio", "node-east", "python-east"],
 }
 # These must never run.
 DECOYS = {
