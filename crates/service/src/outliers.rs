@@ -192,6 +192,11 @@ impl Health {
         Some(Decision::Ejected { calls, errors: failures.count_ones() - timeouts, timeouts })
     }
 
+    /// Returns whether the candidate is ejected, and no probe is due.
+    pub(crate) fn awaits_probe(&self, now: Instant) -> bool {
+        self.state.lock().ejection.is_some_and(|ejection| now < ejection.next_probe)
+    }
+
     /// Returns whether the candidate can take a call, because it isn't ejected or a probe is due.
     pub(crate) fn admits(&self, now: Instant) -> bool {
         let mut state = self.state.lock();

@@ -4,10 +4,12 @@
 //! an end however much more it is offered.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use grapevine::support::CALLS_LOG_TARGET;
 
 use crate::lock::Mutex;
+use crate::sync;
 
 /// A drain follows a chain of one-way messages or detached calls for this many steps. A handler that
 /// keeps sending itself messages would otherwise never end.
@@ -92,8 +94,9 @@ struct State {
     all: Calls,
     /// The calls that were accepted while queued ones could still start.
     early: Calls,
-    /// Whether the drain is about to time out, which would cut off a call that begins now.
-    is_nearly_over: bool,
+    /// When each call of a bystander began, the oldest first.
+    bystanders: Vec<Instant>,
+    refuses_bystanders: bool,
 }
 
 /// Counts a call as in progress until it is dropped.
@@ -101,7 +104,7 @@ pub struct Permit {
     work: Arc<Work>,
     role: Role,
     is_early: bool,
-    is_bystander: bool,
+    bystander_since: Option<Instant>,
 }
 
 impl Work {
@@ -131,8 +134,14 @@ impl Work {
         self.0.lock().all
     }
 
-    pub(crate) fn refuse_bystanders(&self) {
-        self.0.lock().is_nearly_over = true;
+    /// Stops accepting the calls of bystanders once the end of the drain could cut them off: when
+    /// only `reserve` is left, or when one of them has needed more than that.
+    pub(crate) fn limit_bystanders(&self, time_left: Duration, reserve: Duration) {
+        let mut state = self.0.lock();
+        let is_slow = state.bystanders.first().is_some_and(|since| sync::now() - *since > reserve);
+        if is_slow || time_left <= reserve {
+            state.refuses_bystanders = true;
+        }
     }
 
     /// The least need that still keeps a call in its queue.
@@ -154,7 +163,7 @@ impl Work {
             (Phase::Running, _) => true,
             (Phase::Closed, _) | (_, Cause::New) => false,
             (phase, Cause::Unconfirmed) => phase == Phase::Draining || !state.early.is_empty(),
-            (_, Cause::Bystander) => !state.early.is_empty() && !state.is_nearly_over,
+            (_, Cause::Bystander) => !state.early.is_empty() && !state.refuses_bystanders,
             (_, Cause::PossiblyNested) => state.early.incoming > 0,
             (_, Cause::Detached { depth }) => depth < MAX_DETACHED_DEPTH,
             (_, Cause::Nested) => true,
@@ -165,7 +174,8 @@ impl Work {
         let is_bystander = cause == Cause::Bystander;
         let is_early = state.phase < Phase::Finishing && !is_bystander;
         let mut permit = self.count(&mut state, role, is_early);
-        permit.is_bystander = is_bystander;
+        permit.bystander_since = is_bystander.then(sync::now);
+        state.bystanders.extend(permit.bystander_since);
         Some(permit)
     }
 
@@ -174,7 +184,7 @@ impl Work {
         if is_early {
             *state.early.of(role) += 1;
         }
-        Permit { work: self.clone(), role, is_early, is_bystander: false }
+        Permit { work: self.clone(), role, is_early, bystander_since: None }
     }
 }
 
@@ -186,7 +196,7 @@ impl Permit {
 
     /// See [`Cause::Bystander`].
     pub(crate) fn is_bystander(&self) -> bool {
-        self.is_bystander
+        self.bystander_since.is_some()
     }
 
     /// A permit for a local handler that this call runs.
@@ -204,9 +214,34 @@ impl std::fmt::Debug for Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.work.0.lock();
+        if let Some(place) =
+            self.bystander_since.and_then(|it| state.bystanders.binary_search(&it).ok())
+        {
+            state.bystanders.remove(place);
+        }
         *state.all.of(self.role) -= 1;
         if self.is_early {
             *state.early.of(self.role) -= 1;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bystanders_are_refused_once_one_of_their_calls_is_slow() {
+        let work = Arc::new(Work::default());
+        let _awaited = work.admit(Role::Provider, Cause::New);
+        work.enter(Phase::Draining);
+        let admit = || {
+            std::thread::sleep(Duration::from_millis(1));
+            work.limit_bystanders(Duration::MAX, Duration::ZERO);
+            work.admit(Role::Caller, Cause::Bystander)
+        };
+        drop(admit().unwrap());
+        let _slow = admit().unwrap();
+        assert!(admit().is_none());
     }
 }

@@ -33,8 +33,8 @@ use crate::work::{Cause, Need, Permit, Phase, Role};
 const RECONNECTIONS: usize = 16;
 /// How much earlier than its caller a provider may time out, due to rounding and clock drift.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
-/// How often a call that waits for a worker goes back to the places that have refused it. Gossip
-/// says nothing about an overload, and may skip a brief vacancy.
+/// How often a call that waits for a worker looks at the other places again. Gossip says nothing
+/// about an overload or an ejection, and may skip a brief vacancy.
 const RETRY_PERIOD: Duration = Duration::from_millis(250);
 /// The errors of a provider that aren't the application's own.
 const SYSTEM_CODES: [&str; 7] = [
@@ -280,9 +280,9 @@ impl Attempt {
         let Some(verdict) = Verdict::of(outcome) else { return };
         let peers = || {
             let Some(route) = self.route(fields) else { return Vec::new() };
-            let served = route.offers().iter().filter(|offer| !offer.is_vacant);
+            let remote = route.offers().iter().map(|offer| &offer.record);
             let own = route.own.as_ref().map(|own| &own.action.record);
-            served.map(|offer| &offer.record).chain(own).map(|it| self.health_in(it)).collect()
+            remote.chain(own).map(|it| self.health_in(it)).collect()
         };
         if let Some(decision) = health.record(verdict, begun, sync::now(), peers)
             && let Some(route) = self.route(fields)
@@ -321,7 +321,7 @@ impl Attempt {
             if !route.expects_worker() && !tried.has_met_vacancy {
                 return None;
             }
-            let retry_at = if tried.postponed.is_empty() {
+            let retry_at = if route.is_all_vacant() {
                 self.deadline
             } else {
                 self.deadline.min(sync::now() + RETRY_PERIOD)
@@ -341,7 +341,7 @@ impl Attempt {
     fn place(&self, route: &Route, tried: &Tried, avoided: &[Arc<Provider>]) -> Option<Place> {
         // The next worker is a better last resort than a place that hangs or keeps failing.
         let can_wait = route.expects_worker() || tried.has_met_vacancy;
-        let is_shunned = |record| can_wait && self.health_in(record).is_ejected();
+        let is_shunned = |record| can_wait && self.health_in(record).awaits_probe(sync::now());
         let own =
             route.own.as_ref().filter(|own| !own.is_vacant && !is_shunned(&own.action.record));
         let own = own.filter(|_| !tried.is_refused_here).cloned();
@@ -558,7 +558,11 @@ impl Tried {
     }
 
     fn begin_round(&mut self, pattern: &Pattern) {
-        self.pattern = Some(pattern.clone());
+        let is_new = self.pattern.replace(pattern.clone()).as_ref() != Some(pattern);
+        if is_new {
+            self.is_refused_here = false;
+            self.excluded.clear();
+        }
         self.has_met_vacancy = false;
         for place in self.postponed.drain(..) {
             match place {

@@ -34,6 +34,11 @@ impl Route {
             || self.offers().iter().any(|offer| offer.is_vacant)
     }
 
+    pub(super) fn is_all_vacant(&self) -> bool {
+        self.own.as_ref().is_none_or(|own| own.is_vacant)
+            && self.offers().iter().all(|offer| offer.is_vacant)
+    }
+
     pub(super) fn offers(&self) -> &[Offer] {
         self.offers.as_deref().map_or(&[], Vec::as_slice)
     }

@@ -173,6 +173,10 @@ fn calls_wait_for_the_next_worker_rather_than_go_to_an_ejected_provider() {
     let _reloading = start_reloading_host(&caller, 1);
     host.close();
     finds_offers(&caller, GERMAN, 2);
-    let error = caller.call(GERMAN).timeout(ms(200)).send::<Value>().unwrap_err();
-    assert_eq!(error.code(), "withdrawn");
+    let code = |timeout| {
+        caller.call(GERMAN).timeout(timeout).send::<Value>().unwrap_err().code().to_owned()
+    };
+    // It still gets a probe now and then.
+    assert_eq!(code(LONG), "broken");
+    until("a call waits", || code(ms(200)) == "withdrawn");
 }
