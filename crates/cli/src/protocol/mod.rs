@@ -167,6 +167,9 @@ pub enum Reply {
         /// Whether keys are still waiting for the previous agent's clients.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         restoring: bool,
+        /// Whether the agent should have found its cluster by now, but hasn't.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        overdue: bool,
         /// Lets a client time out a call even if the agent hangs.
         call_timeout_ms: u64,
     },

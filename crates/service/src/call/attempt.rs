@@ -65,6 +65,8 @@ pub(crate) struct Attempt {
     pub(crate) shard: Option<Vec<u8>>,
     /// The only node that may run the action.
     pub(crate) to: Option<Name>,
+    /// The least specific pattern that may answer.
+    pub(crate) at_least: Option<Pattern>,
     /// The result if no node has the action.
     pub(crate) default: Option<Value>,
 }

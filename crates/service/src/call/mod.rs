@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine::Name;
+use log::Level;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -20,9 +21,11 @@ use crate::config::LONGEST;
 use crate::context::{Context, Metadata};
 use crate::error::{ActError, Failure, code};
 use crate::json::problem;
+use crate::logging::log_limited;
 use crate::message::{CallMessage, Directives, IntoMessage, Message, object, wrong_kind};
+use crate::pattern::Pattern;
 use crate::runtime::Runtime;
-use crate::seneca::{Mode, json, random_name};
+use crate::seneca::{MAX_TRANSACTION_BYTES, Mode, is_transaction_id, json, random_name};
 use crate::stats::count;
 use crate::sync;
 use crate::work::{Cause, Need, Permit, Role};
@@ -82,6 +85,15 @@ pub struct CallOptions {
     /// unless it is detached.
     #[doc(hidden)]
     pub for_call: Option<u64>,
+    /// The least specific pattern that may answer, for a caller that has actions of its own.
+    #[doc(hidden)]
+    pub at_least: Option<Pattern>,
+    /// Patterns to route around, for a caller that keeps its own chain of priors.
+    #[doc(hidden)]
+    pub skip: Option<Vec<Pattern>>,
+    /// The caller's own transaction ID.
+    #[doc(hidden)]
+    pub transaction: Option<String>,
     /// The worker that makes the call, which can still reach its own
     /// [inboxes](crate::Service::worker_inbox) while they drain.
     #[doc(hidden)]
@@ -108,6 +120,9 @@ impl CallOptions {
             prior: self.prior || earlier.prior,
             detached: self.detached || earlier.detached,
             for_call: self.for_call.or(earlier.for_call),
+            at_least: self.at_least.or(earlier.at_least),
+            skip: self.skip.or(earlier.skip),
+            transaction: self.transaction.or(earlier.transaction),
             worker: self.worker.or(earlier.worker),
             is_bystander: self.is_bystander || earlier.is_bystander,
             permit: self.permit.or(earlier.permit),
@@ -394,6 +409,10 @@ impl<'a> Call<'a> {
             }
             None => Metadata { transaction: random_name().into(), ..Metadata::default() },
         };
+        metadata.passed.extend(options.skip.take().unwrap_or_default());
+        if let Some(id) = options.transaction.take() {
+            set_transaction(&mut metadata, id);
+        }
         // When a handler passes a call on to the prior action, its caller's data remains data.
         metadata.pattern_keys = metadata.pattern_keys.or(pattern_keys);
         metadata.is_routed = options.to.is_none() && !mode.is_for_all();
@@ -428,6 +447,7 @@ impl<'a> Call<'a> {
             idempotent: options.idempotent,
             shard: options.shard,
             to: options.to,
+            at_least: options.at_least,
             default,
         };
         if let Some(context) = &attempt.context {
@@ -477,6 +497,20 @@ fn inherited_timeout(
                     make it `detached` if it should run anyway";
         ActError::Failed(Failure::new(code::TIMED_OUT, text).received(true))
     })
+}
+
+/// An ID often comes from a web request, so a bad one must not fail the call.
+fn set_transaction(metadata: &mut Metadata, id: String) {
+    if is_transaction_id(&id) {
+        metadata.transaction = id.into();
+        return;
+    }
+    log_limited!(
+        Level::Warn,
+        (),
+        "a call's transaction ID was replaced; use 1 to {MAX_TRANSACTION_BYTES} bytes without \
+         slashes, backslashes, double quotes or control characters"
+    );
 }
 
 fn decode<R: DeserializeOwned>(result: &str) -> Result<R, ActError> {

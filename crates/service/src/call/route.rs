@@ -47,10 +47,12 @@ impl Route {
 impl Attempt {
     /// Returns `None` if nobody has an action for the message.
     pub(super) fn route(&self, fields: &Fields<'_>) -> Option<Route> {
-        match &self.to {
+        let route = match &self.to {
             Some(name) => self.route_to(name, fields),
             None => self.best_route(fields),
-        }
+        }?;
+        let is_better = |least| precedence(least, &route.pattern).is_lt();
+        if self.at_least.as_ref().is_some_and(is_better) { None } else { Some(route) }
     }
 
     /// Returns the patterns that the local search skips because they have passed the call on.

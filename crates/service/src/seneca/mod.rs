@@ -30,7 +30,7 @@ const TIME_BYTES: usize = 32;
 /// The maximum number of patterns whose actions passed a call on.
 const MAX_PASSED: usize = 64;
 /// The maximum length of a transaction ID that is passed on, in bytes.
-const MAX_TRANSACTION_BYTES: usize = 64;
+pub(crate) const MAX_TRANSACTION_BYTES: usize = 128;
 
 /// The error code for a line that is not a JSON object.
 pub(crate) const INVALID_JSON: &str = "invalid_json";
@@ -144,9 +144,9 @@ fn is_number(text: &str) -> bool {
 }
 
 /// Whether an ID is short, and can be written into JSON as it is.
-fn is_plain(id: &str) -> bool {
+pub(crate) fn is_transaction_id(id: &str) -> bool {
     (1..=MAX_TRANSACTION_BYTES).contains(&id.len())
-        && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+        && !id.contains(|it: char| it.is_control() || matches!(it, '/' | '\\' | '"'))
 }
 
 /// Removes the quotes of a JSON string.
@@ -202,7 +202,7 @@ impl<'a> Envelope<'a> {
     /// Returns the transaction, the second half of Seneca's IDs, or a new one if there is none.
     fn transaction(&self) -> String {
         let id = self.id.and_then(unquoted).and_then(|id| id.split_once('/'));
-        let transaction = id.map(|(_, transaction)| transaction).filter(|it| is_plain(it));
+        let transaction = id.map(|(_, transaction)| transaction).filter(|it| is_transaction_id(it));
         transaction.map_or_else(random_name, str::to_owned)
     }
 

@@ -330,7 +330,8 @@ pub fn health(agent: &Agent) -> Reply {
     let duplicate = agent.node.member(peer).is_some_and(|own| own.duplicate);
     let ready = health.is_ready();
     let restoring = agent.is_restoring();
-    Reply::Health { health, ready, peer, name, duplicate, restoring, call_timeout_ms }
+    let overdue = !ready && agent.node.is_join_overdue();
+    Reply::Health { health, ready, peer, name, duplicate, restoring, overdue, call_timeout_ms }
 }
 
 pub fn metrics(agent: &Agent) -> Reply {
