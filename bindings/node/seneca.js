@@ -1,16 +1,20 @@
 'use strict'
-// Offers a Seneca instance's actions to the cluster, and adds remote actions to its router.
+// Offers a Seneca instance's actions to the cluster, and forwards messages to other members.
 
-const { setImmediate: nextTurn } = require('node:timers/promises')
+const { setImmediate: nextTurn, setTimeout: sleep } = require('node:timers/promises')
 const { connectAgent, spawnAgent } = require('./agent')
-const { Calls, OutgoingCall, TOO_LATE, attempt, describe } = require('./calls')
+const { Calls, OutgoingCall, TOO_LATE } = require('./calls')
 const { currentCall, runFor } = require('./context')
 const { checkOptions, refused } = require('./errors')
 const { Link } = require('./link')
 const { findProgram, givenControl, runningControl } = require('./locate')
+const { Internals, staysLocal } = require('./seneca-internals')
+const { Pattern } = require('./seneca-patterns')
+const { Routes } = require('./seneca-routes')
+const { describeFailure, errorForSeneca, reviveEntities, setOf } = require('./seneca-values')
 const { checkSecurityOption, checkNoMore } = require('./settings')
 const { ASYNC_DISPOSE } = require('./streams')
-const { Deadline, MAX_WAITING } = require('./waiting')
+const { Deadline, Waiters, notSent } = require('./waiting')
 
 const OPTIONS = setOf(`
   args cluster control host key_file model pin pins port program seeds type wait`)
@@ -19,8 +23,10 @@ const IGNORED_OPTIONS = ['id', 'name', 'path', 'timeout']
 // An agent option that may be meant to turn encryption on, even if it is misspelled.
 const KEY_ARGUMENT = /(?<!\S)--(?!limits)[\w-]*(key|crypt|config)[\w-]*/i
 const WAIT_MS = 5000
-// How long calls wait for a shared agent that has stopped gracefully.
+// How long calls wait for a shared agent that has stopped gracefully, or for a silent new one.
 const RESTART_MS = 10_000
+// How often to ask a joining agent whether its join is overdue.
+const JOIN_CHECK_MS = 250
 // How long `seneca.close()` may wait for Seneca to become idle before new calls are refused.
 const IDLE_MS = 500
 const MIN_BACK_OFF_MS = 1000
@@ -30,24 +36,17 @@ const OBSERVED = 'seneca/observe/'
 const OFFERED = 'grapevine/service'
 // Events after which other members may offer other actions.
 const CHANGES = setOf(`
-  service_offered service_changed service_withdrawn missed update delete peer_failed peer_left`)
-// Cluster errors keep their codes. Seneca wraps any other error as act_execute, as it does for a
-// local action.
-const CODES = setOf(`
-  act_not_found action_timeout agent_ended bad_request connection_lost incomplete invalid_message
-  message_too_large no_agent not_joined overloaded result_not_objarr stopped unreachable withdrawn`)
-// Seneca's own texts for these errors quote the message or the result.
-const QUOTING_CODES = setOf(`
-  act_default_bad act_invalid_msg act_loop act_not_found action_timeout maxparents
-  result_not_objarr`)
-// Fields that Seneca adds to an error. They describe this process, and some do not fit into JSON.
-const ADDED_TO_ERRORS = setOf(`
-  callpoint code details eraro message meta$ msg orig package seneca stack`)
+  service_offered service_changed service_withdrawn missed update delete peer_failed peer_left
+  ready`)
+// The incoming call of a Seneca delegate, which the delegates of its nested messages inherit.
+const INCOMING = Symbol('incoming')
 
 class Member {
   /** The gossip address, which peers can use as a seed. Set once `start()` has resolved. */
   addr
   #seneca
+  #internals
+  #routes
   #options
   #environment
   #pins
@@ -62,34 +61,40 @@ class Member {
   #problem
   // Until this deadline, a shared agent that has stopped gracefully is not a problem.
   #restart
-  // While this is true, calls whose action no member offers are held.
-  #isJoining = false
+  // Whether the cluster's patterns have arrived, or are no longer waited for. Until then, every
+  // message is held, because another member may have a more specific action.
+  #knowsCluster = false
+  #silenceTimer
+  // During the `wait` period, messages without any action are held too.
+  #isInWaitPeriod = true
+  #waitTimer
   // Set once `close` was called. Calls are still made and answered until `#isClosed`.
   #closing
   #isClosed = false
-  #timer
   #backOff = MIN_BACK_OFF_MS
+  // The names of the patterns that were sent to the current agent.
   #offered = new Set()
-  // Patterns of other members, as the agent writes them. Those in #remote have an action in the
-  // router.
-  #others = new Set()
-  // Whether #others came from an agent that was still joining, and so may be missing patterns.
-  #isPartial = false
-  #remote = new Map()
+  // When an agent first confirmed each of them.
+  #confirmedAt = new Map()
+  #isOfferDue = false
+  // The patterns that the cluster offers, by the agent's spelling.
+  #parsed = new Map()
   #observed = new Set()
-  #elsewhere
-  #next
-  #held = new Set()
-  // Also counts the calls that were held, and that Seneca is about to start.
-  #heldOrStarting = 0
+  // The pins of `seneca.wrap` that haven't caused a warning yet.
+  #wrapped = new Set()
+  #held = new Waiters()
+  #heldCount = 0
   #calls = new Calls()
   #refreshing = false
   #isStale = false
 
   constructor(seneca) {
-    if (!seneca?.private$?.actrouter)
-      throw new TypeError('Gossip(seneca) needs an instance of Seneca 3 or 4')
+    this.#internals = new Internals(seneca)
     this.#seneca = seneca.root
+    this.#internals.interceptMethod('wrap', (wrap, pins) => {
+      for (const pin of [pins].flat()) this.#wrapped.add(this.#patternOf(pin))
+      return wrap()
+    })
   }
 
   /**
@@ -117,7 +122,7 @@ class Member {
     // A respawned agent must get the same key, even if the application has changed its variables.
     this.#environment = environment()
     this.#pins = this.#pinsOf(options.pin ?? options.pins)
-    this.#addActions()
+    this.#routes = new Routes(this.#pins)
     this.#watchSeneca()
     const started = this.#run()
     // The caller may ignore the result.
@@ -144,12 +149,12 @@ class Member {
     await nextTurn()
     await this.#calls.drain(this.#agent, this.#link, {
       isShared: Boolean(this.#control),
-      hasHeldWork: this.#options?.model === 'observe' || this.#heldOrStarting > 0,
+      hasHeldWork: this.#options?.model === 'observe' || this.#heldCount > 0,
     })
     this.#isClosed = true
-    clearTimeout(this.#timer)
-    this.#others.clear()
-    this.#endJoining()
+    clearTimeout(this.#waitTimer)
+    clearTimeout(this.#silenceTimer)
+    this.#held.wakeAll()
     await this.#link?.close()
   }
 
@@ -160,7 +165,6 @@ class Member {
   }
 
   #run() {
-    this.#beginJoining()
     this.#link = new Link({
       open: () => this.#open(),
       timeout: RESTART_MS,
@@ -197,18 +201,18 @@ class Member {
   }
 
   async #setUp(agent) {
+    this.#silenceTimer = setTimeout(() => this.#doWithoutCluster(), RESTART_MS).unref()
     if (this.#control) {
       await agent.request('resume', { first: !this.#agent && !this.#problem })
       await this.#checkEncryption(agent)
     }
-    if (this.#closing) return
+    if (this.#closing && this.#heldCount === 0) return
     this.#agent = agent
     this.#problem = undefined
     this.#restart = undefined
-    this.#beginJoining()
-    // An agent answers immediately, possibly before it has joined. Calls therefore wait for offers.
+    this.#isInWaitPeriod = true
     await agent.request('events', { prefix: OFFERED })
-    this.#timer = setTimeout(() => this.#endJoining(), this.#options.wait ?? WAIT_MS).unref()
+    this.#waitTimer = setTimeout(() => this.#endWait(), this.#options.wait ?? WAIT_MS).unref()
     // Offer any actions added in the meantime again, so that `start` rejects if that fails.
     this.#offered.clear()
     try {
@@ -221,6 +225,7 @@ class Member {
       return
     }
     agent.followIdentity((current) => (this.addr = current.addr))
+    this.#pollJoin(agent)
     if (this.#control) this.#warnOfOptions()
     this.#backOff = MIN_BACK_OFF_MS
     this.#settleStart?.()
@@ -269,14 +274,14 @@ class Member {
 
   /** Fails the calls that are waiting for the agent. Returns whether to try again. */
   #onEnd(problem) {
-    clearTimeout(this.#timer)
+    clearTimeout(this.#waitTimer)
+    clearTimeout(this.#silenceTimer)
     if (this.#agent?.hasSaidGoodbye) this.#restart ??= new Deadline(RESTART_MS)
     const isRestarting = this.#restart?.left > 0 && problem.code !== 'config'
     if (isRestarting && !this.#closing) return true
     const isRepeated = this.#control && this.#problem?.message === problem.message
     this.#problem = problem
-    this.#others.clear()
-    this.#releaseHeld()
+    this.#held.wakeAll()
     this.#settleStart?.(problem)
     if (this.#closing) return false
     // Do not retry after a missing binary, invalid options (status 2), or `grapevine leave` (status
@@ -310,28 +315,25 @@ class Member {
     const pins = []
       .concat(pin ?? [])
       .flatMap((pin) => (typeof pin === 'string' ? pin.split(';') : pin))
-    return pins.map((pin) => this.#patternOf(pin)).filter((pin) => Object.keys(pin).length > 0)
+    return pins.map((pin) => this.#patternOf(pin)).filter(({ name }) => name !== '')
   }
 
   #patternOf(pattern) {
-    const { Jsonic, clean } = this.#seneca.util
-    const pairs = Object.entries(clean(typeof pattern === 'string' ? Jsonic(pattern) : pattern))
-    return Object.fromEntries(
-      pairs.filter(([, value]) => value != null).map(([key, value]) => [key, String(value)]),
-    )
+    const fields = typeof pattern === 'string' ? this.#seneca.util.Jsonic(pattern) : pattern
+    return new Pattern(fields ?? {})
   }
 
-  /**
-   * The patterns of local actions that match a pin. A pin itself is included if a more general
-   * action runs its messages.
-   */
-  #ownPatterns() {
-    return this.#pins.flatMap((pin) => {
-      const matching = this.#seneca
-        .list(pin)
-        .filter((pattern) => Object.keys(pin).every((key) => key in pattern))
-      const own = matching.filter((pattern) => this.#isOwn(this.#exact(pattern)))
-      return this.#isOwn(this.#router.find(pin)) ? [...own, pin] : own
+  #adopt(action, fields, isStrict) {
+    const pattern = new Pattern(fields)
+    this.#routes.addLocal(pattern, action)
+    if (action.client) return
+    this.#internals.appendPrior(action, (message) => this.#passOn(pattern, message, { isStrict }))
+    if (!this.#hasAgent || this.#isOfferDue) return
+    // A plugin's actions are offered together, so that they can be put in order.
+    this.#isOfferDue = true
+    process.nextTick(() => {
+      this.#isOfferDue = false
+      this.#offer().catch((error) => this.#report(error))
     })
   }
 
@@ -340,12 +342,11 @@ class Member {
     const agent = this.#agent
     const isObserver = this.#options.model === 'observe'
     const requests = []
-    for (const pattern of this.#ownPatterns()) {
-      const name = this.#seneca.util.pattern(pattern)
+    for (const { name, fields } of this.#routes.toOffer()) {
       if (this.#offered.has(name)) continue
       this.#offered.add(name)
       if (isObserver) requests.push(agent.request('set', { key: OBSERVED + name, value: true }))
-      requests.push(agent.serve(pattern))
+      requests.push(agent.serve(fields).then(() => this.#confirm(name)))
     }
     await Promise.all(requests)
     if (!this.#control || requests.length === 0) return
@@ -354,6 +355,10 @@ class Member {
     throw new Error(
       `other members cannot call the agent at ${this.#control}; start it with --listen`,
     )
+  }
+
+  #confirm(name) {
+    if (!this.#confirmedAt.has(name)) this.#confirmedAt.set(name, performance.now())
   }
 
   #answer(event) {
@@ -387,17 +392,16 @@ class Member {
     }
     // When Seneca copies a message, the copy inherits the fields of `__proto__`.
     delete message.__proto__
-    // Run the action that the agent has chosen. Seneca's router knows neither the pins nor which
-    // keys are data, and it might pass the call on to a third member.
-    const offered = this.#router.find(this.#patternOf(pattern))
-    if (!this.#isOwn(offered)) return done(coded('act_not_found', `no action found for ${pattern}`))
-    if (this.#router.find(clean(message)) !== offered) options.prior$ = offered.id
-    // The handler's own messages inherit these fields, so they still run while Seneca closes.
-    // `call$` is a function so that it stays out of logs and results.
-    const inherited = { call$: () => call, closing$: true }
+    // The handler's own messages inherit this field, so they still run while Seneca closes.
+    const seneca = this.#seneca.delegate({ closing$: true })
+    const chosen = this.#parsed.get(pattern) ?? this.#patternOf(pattern)
+    seneca[INCOMING] = { call, chosen, arrivedAt: performance.now() }
+    // An entity makes its own calls through this delegate, and those are routed as usual.
+    const nested = seneca.make$ ? seneca.delegate({ tx$: transaction }) : seneca
+    const msg = { ...reviveEntities(nested, clean(message)), ...options }
     starting = { call, done }
     try {
-      this.#seneca.delegate(inherited).act({ ...clean(message), ...options }, done)
+      seneca.act(msg, done)
     } finally {
       starting = undefined
     }
@@ -421,12 +425,18 @@ class Member {
         })
         const { found } = await this.#agent.request('find', { prefix: OBSERVED, partial: true })
         // A stopping agent no longer lists all actions, but their calls can wait for the next one.
-        const { health } = await this.#agent.request('health')
+        const { health, overdue } = await this.#agent.request('health')
         if (health === 'leaving' || health === 'stopped') return
-        this.#isPartial = joining
-        this.#others = new Set(services.flatMap((service) => service.patterns))
-        this.#observed = new Set(found.map(({ key }) => key.slice(OBSERVED.length)))
-        this.#route()
+        const texts = services.flatMap((service) => service.patterns)
+        // Other processes that share a restarted agent may not have offered their actions yet.
+        const isComplete = !joining && !this.#isInWaitPeriod
+        this.#routes.setOffered(this.#parseAll(texts), { isComplete })
+        if (isComplete) this.#observed.clear()
+        for (const { key } of found) this.#observed.add(key.slice(OBSERVED.length))
+        if (!joining) this.#knowsCluster = true
+        else if (overdue) this.#doWithoutCluster()
+        else this.#silenceTimer.refresh()
+        this.#held.wakeAll()
       }
     } catch (error) {
       // `#setUp` reads them again after an agent restart.
@@ -437,67 +447,143 @@ class Member {
     }
   }
 
-  #route() {
-    for (const text of this.#others) {
+  #parseAll(texts) {
+    const before = this.#parsed
+    this.#parsed = new Map()
+    for (const text of new Set(texts)) {
       try {
-        if (!this.#remote.has(text)) this.#addRemote(text)
+        this.#parsed.set(text, before.get(text) ?? this.#patternOf(text))
       } catch (error) {
         this.#seneca.log.warn(`ignoring the pattern ${text} of another member: ${error.message}`)
       }
     }
-    if (!this.#isJoining && !this.#isPartial) {
-      for (const text of this.#remote.keys()) if (!this.#others.has(text)) this.#removeRemote(text)
+    return [...this.#parsed.values()]
+  }
+
+  async #pollJoin(agent) {
+    while (!this.#knowsCluster && !agent.problem) {
+      await sleep(JOIN_CHECK_MS, undefined, { ref: false })
+      await this.#refresh()
     }
-    this.#releaseHeld()
   }
 
-  #addRemote(text) {
-    const pattern = this.#patternOf(text)
-    // The router keeps patterns in plain objects, so these names would change the prototype of all
-    // objects.
-    const names = Object.entries(pattern).flat()
-    if (names.some((name) => name in Object.prototype)) return
-    const name = this.#seneca.util.pattern(pattern)
-    if (this.#offered.has(name) || this.#exact(pattern)) return
-    const member = this
-    const remote = function remote(msg, reply, meta) {
-      member.#forward(text, name, this, msg, reply, meta)
+  #doWithoutCluster() {
+    if (this.#knowsCluster) return
+    this.#seneca.log.warn(
+      "this member hasn't joined its cluster, so messages go to the actions that it knows, and " +
+        'may miss more specific ones; check `seeds` and the network',
+    )
+    this.#knowsCluster = true
+    this.#held.wakeAll()
+  }
+
+  #endWait() {
+    this.#isInWaitPeriod = false
+    this.#held.wakeAll()
+    this.#refresh()
+  }
+
+  // Routing. A `message` consists of Seneca's `msg`, `meta` and `reply`, and the delegate `seneca`.
+
+  /** The action for a message: the `local` one, unless another member's may be more specific. */
+  #choose(seneca, msg, local) {
+    if (Object.hasOwn(seneca, INCOMING)) {
+      // Plugins may have added actions while the call was waiting for them to load.
+      const { chosen, arrivedAt } = seneca[INCOMING]
+      const isNew = ({ name }) => (this.#confirmedAt.get(name) ?? Infinity) > arrivedAt
+      return this.#routes.actionFor(chosen, msg, local, isNew)
     }
-    remotes.add(remote)
-    this.#seneca.add({ ...pattern, client$: true, strict$: { add: true } }, remote)
-    this.#remote.set(text, { pattern, action: this.#exact(pattern) })
+    if (staysLocal(seneca, msg)) return local
+    const remote = this.#routes.remoteFor(msg, local)
+    const isUndecided = local ? this.#awaitsCluster : !this.#knowsCluster || this.#isInWaitPeriod
+    if (!remote && !isUndecided) return local
+    const like = remote ? { pattern: remote.name } : (local ?? { pattern: '' })
+    const route = (message) => failOnError(this.#route(local, message), message)
+    return this.#internals.define(like, route)
   }
 
-  #removeRemote(text) {
-    const { pattern, action } = this.#remote.get(text)
-    this.#remote.delete(text)
-    // The application may have added its own action with this pattern since then.
-    if (this.#exact(pattern) === action) this.#router.remove(pattern)
-    delete this.#seneca.private$.actdef[action.id]
+  get #awaitsCluster() {
+    return !this.#knowsCluster && !this.#problem && !this.#isClosed
   }
 
-  #forward(text, name, seneca, msg, reply, meta) {
-    if (this.#isJoining && !this.#problem && !this.#others.has(text))
-      return this.#hold(seneca, msg, reply, meta)
-    settle(this.#act(msg, meta, {}, this.#observed.has(name) ? 'tell_all' : 'act'), reply)
+  get #awaitsOffers() {
+    return this.#isInWaitPeriod && !this.#problem && !this.#isClosed
   }
 
-  async #act(msg, meta, fields, request = 'act') {
+  async #route(local, message) {
+    const withdrawn = []
+    const find = () => this.#routes.remoteFor(message.msg, local, withdrawn)
+    const mustWait = () => this.#awaitsCluster || (this.#awaitsOffers && !local && !find())
+    for (;;) {
+      if (mustWait()) await this.#holdWhile(mustWait, message)
+      const remote = find()
+      if (!remote) break
+      this.#warnIfWrapped(remote, message.msg)
+      try {
+        return await this.#forward(remote, message)
+      } catch (error) {
+        if (error.code !== 'act_not_found' || !error.notRun) throw error
+        withdrawn.push(remote)
+      }
+    }
+    if (!local && this.#problem) throw this.#problem
+    this.#internals.runLocally(local, message, Math.max(timeLeft(message.meta), 1))
+  }
+
+  /** Runs the remote action, if any, that the `last` action in a chain of local priors overrides. */
+  #passOn(last, message, options) {
+    const { seneca, msg, meta, reply } = message
+    const nothing = meta.dflt ? { ...meta.dflt } : null
+    if (staysLocal(seneca, msg)) return reply(null, nothing)
+    const passOn = async () => {
+      if (this.#awaitsCluster) await this.#holdWhile(() => this.#awaitsCluster, message)
+      const { prior, skip } = this.#routes.priorFor(last, msg, options)
+      if (prior) await this.#forward(prior, message, skip)
+      else process.nextTick(reply, null, nothing)
+    }
+    failOnError(passOn(), message)
+  }
+
+  async #holdWhile(mustWait, { seneca, meta }) {
+    if (this.#calls.isDraining && !seneca[INCOMING] && !currentCall() && !this.#awaitsCluster)
+      throw refused('stopped', 'this member was closed')
+    const deadline = new Deadline(timeLeft(meta))
+    const release = this.#calls.hold()
+    this.#heldCount++
+    try {
+      while (mustWait()) if (!(await this.#held.wait(deadline))) throw notSent()
+    } finally {
+      // By then, the message is on its way.
+      setImmediate(() => {
+        this.#heldCount--
+        release()
+      })
+    }
+  }
+
+  #warnIfWrapped(remote, msg) {
+    for (const pin of this.#wrapped) {
+      if (!pin.matches(msg)) continue
+      this.#wrapped.delete(pin)
+      this.#seneca.log.warn(
+        `wrap('${pin.name}') only covers local actions, so messages for ${remote.name} skip it on ` +
+          `their way to another member; use add('${remote.name}') with this.prior() instead, or ` +
+          'wrap the action where it runs',
+      )
+    }
+  }
+
+  /** Has another member run `pattern` or a more specific one, and replies with the result. */
+  async #forward(pattern, { seneca, msg, meta, reply }, skip) {
+    const request = this.#observed.has(pattern.name) ? 'tell_all' : 'act'
     const call = new OutgoingCall({
       timeout: timeLeft(meta),
-      parent: parentOf(msg),
+      parent: parentOf(seneca),
       detached: Boolean(msg.detached$),
     })
-    try {
-      return await this.#calls.send(call, () => this.#send(request, call, msg, meta, fields))
-    } catch (problem) {
-      // Seneca modifies the errors that it receives, and several calls may share this one.
-      const { code, message, details } = problem
-      const error = coded(code, message, details)
-      if (CODES.has(code)) error.seneca = true
-      if (problem.notRun) notRun.add(error)
-      throw error
-    }
+    const fields = { at_least: pattern, skip, transaction: String(meta.tx) }
+    const result = await this.#calls.send(call, () => this.#send(request, call, msg, meta, fields))
+    process.nextTick(reply, null, reviveEntities(this.#seneca, result, msg.ent))
   }
 
   async #send(request, call, msg, meta, fields) {
@@ -528,156 +614,30 @@ class Member {
 
   // Seneca
 
-  get #router() {
-    return this.#seneca.private$.actrouter
-  }
-
-  #exact(pattern) {
-    const action = this.#router.find(pattern, true)
-    if (!action || action === this.#elsewhere) return undefined
-    // The router may return a more general action, if it has met the other keys in other patterns.
-    // An object or a function is a validation rule, which plays no part in routing.
-    const isRouted = (key) => !['undefined', 'object', 'function'].includes(typeof action.raw[key])
-    return Object.keys(pattern).every(isRouted) ? action : undefined
-  }
-
-  #isOwn(action) {
-    return Boolean(action) && !action.client && !remotes.has(action.func)
-  }
-
-  /**
-   * Creates two special actions: `elsewhere` is in the router only while this member joins, and
-   * `next` never is.
-   */
-  #addActions() {
-    const member = this
-    const make = (name, func) => {
-      const action = {
-        id: `grapevine/${name}`,
-        name,
-        func,
-        pattern: '',
-        client: true,
-        plugin: {},
-        rules: {},
-        priorpath: '',
-      }
-      remotes.add(func)
-      this.#seneca.private$.actdef[action.id] = action
-      return action
-    }
-    // For messages without a matching action while this member joins.
-    this.#elsewhere = make('elsewhere', function elsewhere(msg, reply, meta) {
-      // Seneca starts its own plugins with local messages, and processes nothing else until then.
-      if (meta.local)
-        reply(meta.dflt ? null : coded('act_not_found', 'no local action found'), meta.dflt)
-      else member.#hold(this, msg, reply, meta)
-    })
-    // The prior of local actions that have no local one. It passes the call on to the agent.
-    this.#next = make('next', (msg, reply, meta) => this.#passOn(msg, reply, meta))
-  }
-
   #watchSeneca() {
     const member = this
-    const adopt = (action) => {
-      if (!this.#isOwn(action)) return
-      // An action of another member can disappear, so it must not be a prior. The agent selects the
-      // next action.
-      if (!action.priordef || remotes.has(action.priordef.func)) action.priordef = this.#next
-    }
-    for (const pattern of this.#seneca.list()) adopt(this.#exact(pattern))
-    this.#seneca.private$.action_modifiers.push((action) => {
-      adopt(action)
-      if (this.#hasAgent) {
-        this.#offer().catch((error) => this.#report(error))
-      }
+    const internals = this.#internals
+    internals.install({
+      adopt: (action, fields, isStrict) => this.#adopt(action, fields, isStrict),
+      choose: (seneca, msg, local) => this.#choose(seneca, msg, local),
+      prepare: keepContext,
     })
-    keepContexts(this.#seneca.private$.ge)
-    const closing =
-      parseInt(this.#seneca.version) >= 4 ? 'sys:seneca,cmd:close' : 'role:seneca,cmd:close'
-    this.#seneca.add(closing, function close(msg, reply) {
+    internals.interceptMethod('has', (hasLocal, pattern) => {
+      return hasLocal() || this.#routes.isOffered(this.#patternOf(pattern))
+    })
+    this.#seneca.add(internals.closePattern, function close(msg, reply) {
       settle(member.close(), () => this.prior(msg, reply))
     })
     // Seneca only runs that action once it is idle, which a busy server never is.
-    const { close } = this.#seneca
-    this.#seneca.close = function (...args) {
-      setTimeout(() => member.close(), IDLE_MS).unref()
-      return close.apply(this, args)
-    }
-  }
-
-  #passOn(msg, reply, meta) {
-    const nothing = meta.dflt ?? null
-    // Only the agent that has delivered the call knows which action is next.
-    const call = msg.call$?.()
-    if (!call || call.isAnswered || call.agent !== this.#agent) return reply(null, nothing)
-    settle(this.#act(msg, meta, { prior: true }), (error, result) => {
-      if (error?.code === 'act_not_found' && notRun.has(error)) reply(null, nothing)
-      else reply(error, result)
+    internals.interceptMethod('close', (close) => {
+      setTimeout(() => this.close(), IDLE_MS).unref()
+      return close()
     })
-  }
-
-  #hold(seneca, msg, reply, meta) {
-    const { code, message } = this.#problem ?? {}
-    if (code) return reply(Object.assign(coded(code, message), { seneca: true }))
-    if (this.#calls.isDraining && !msg.call$ && !currentCall())
-      return reply(Object.assign(coded('stopped', 'this member was closed'), { seneca: true }))
-    if (this.#held.size >= MAX_WAITING)
-      return reply(coded('overloaded', `${MAX_WAITING} calls are already waiting`))
-    this.#heldOrStarting++
-    const release = this.#calls.hold()
-    this.#held.add({ seneca, msg, reply, meta, release, parent: currentCall() })
-  }
-
-  /** Returns held calls to Seneca: those whose action is offered now, or all after joining. */
-  #releaseHeld() {
-    const offered = [...this.#remote]
-      .filter(([text]) => this.#others.has(text))
-      .map(([, { action }]) => action)
-    const isKnown = new Set(offered)
-    for (const call of this.#held) {
-      const { seneca, msg, reply, meta, release, parent } = call
-      const action = this.#router.find(this.#seneca.util.clean(msg))
-      if (this.#isJoining && !this.#problem && !isKnown.has(action) && !this.#isOwn(action))
-        continue
-      this.#held.delete(call)
-      const timeout$ = timeLeft(meta)
-      const message = { ...msg, timeout$, ...(meta.dflt && { default$: meta.dflt }) }
-      // Without time left, Seneca reports the timeout.
-      if (timeout$ > 0) runFor(parent, () => seneca.act(message, reply))
-      // By then, Seneca has started the message.
-      setImmediate(() => {
-        this.#heldOrStarting--
-        release()
-      })
-    }
-  }
-
-  #beginJoining() {
-    this.#isJoining = true
-    // The application may have a catch-all action of its own.
-    if (!this.#router.find({})) this.#router.add({}, this.#elsewhere)
-  }
-
-  #endJoining() {
-    this.#isJoining = false
-    // The router cannot remove the empty pattern.
-    if (this.#router.find({}) === this.#elsewhere) this.#router.add({}, null)
-    this.#route()
   }
 }
 
-/** The functions of all actions that run on other members. */
-const remotes = new WeakSet()
-
-/** The errors of calls for which no action was run. */
-const notRun = new WeakSet()
-
 /** The incoming calls that Seneca has given up on. Their handlers may still be running. */
 const timedOut = new WeakSet()
-
-/** The executors that `keepContexts` has changed. */
-const executors = new WeakSet()
 
 /** The incoming `call` that is being handed to Seneca at this moment, and its callback `done`. */
 let starting
@@ -686,20 +646,13 @@ let starting
  * Seneca queues all messages, and runs them in the async context of whichever came first. This
  * makes each action run in the context of its own sender instead.
  */
-function keepContexts(executor) {
-  if (executors.has(executor)) return executor
-  executors.add(executor)
-  const { add, gate } = executor
-  executor.gate = () => keepContexts(gate())
-  executor.add = (work) => {
-    const call = currentCall()
-    const { fn, ontm } = work
-    const run = starting ? guarded(starting, fn) : fn
-    work.fn = (complete) => runFor(call, run, complete)
-    if (ontm) work.ontm = (...args) => runFor(call, ontm, ...args)
-    return add(work)
+function keepContext({ run, onTimeout }) {
+  const call = currentCall()
+  const task = starting ? guarded(starting, run) : run
+  return {
+    run: (complete) => runFor(call, task, complete),
+    onTimeout: onTimeout && ((...args) => runFor(call, onTimeout, ...args)),
   }
-  return executor
 }
 
 /** Wraps the Seneca task that runs the action for an incoming call. */
@@ -722,22 +675,14 @@ function guarded({ call, done }, task) {
 }
 
 /** The incoming call on whose behalf a message is sent, if any. */
-function parentOf(msg) {
-  const call = msg.call$?.()
+function parentOf(seneca) {
+  const call = seneca[INCOMING]?.call
   if (!call) return currentCall()
   return !call.isAnswered || timedOut.has(call) ? call : undefined
 }
 
-/** An error with a code, and with the fields of `details` as its own, as Seneca expects it. */
-function coded(code, message, details) {
-  const error = new Error(message)
-  const isObject = details !== null && typeof details === 'object' && !Array.isArray(details)
-  for (const [key, value] of Object.entries(isObject ? details : {})) {
-    // Seneca trusts fields such as `meta$`, and throws an uncaught exception if they are malformed.
-    if (!key.endsWith('$') && !(key in error)) error[key] = value
-  }
-  error.code = code
-  return error
+function failOnError(promise, { reply }) {
+  promise.catch((error) => process.nextTick(reply, errorForSeneca(error)))
 }
 
 /** The remaining time of a call, in milliseconds. */
@@ -751,24 +696,6 @@ function settle(promise, done) {
     (result) => process.nextTick(done, null, result),
     (error) => process.nextTick(done, error),
   )
-}
-
-/** The error for the calling member: the handler's own error, with its fields as details. */
-function describeFailure(error) {
-  const origin = attempt(() => error.code === 'act_execute' && error.orig) || error
-  const { code, message } = describe(origin)
-  const isFromSeneca = message.startsWith('seneca: ') && QUOTING_CODES.has(code)
-  if (isFromSeneca) return { code, message: `Seneca reported ${code}; see the provider's log` }
-  const fields = attempt(() => Object.entries(origin).filter(([key]) => !ADDED_TO_ERRORS.has(key)))
-  return describe({
-    code,
-    message,
-    details: fields?.length ? Object.fromEntries(fields) : undefined,
-  })
-}
-
-function setOf(words) {
-  return new Set(words.trim().split(/\s+/))
 }
 
 /** The environment for a new agent, without variables that would change its addresses. */

@@ -2,9 +2,6 @@
 
 from fnmatch import fnmatchcase
 
-# The Seneca plugin can't route globs and priors yet, so its worker only uses exact patterns.
-SENECA_IS_LIMITED = True
-
 # These take the place of the pool in a call to `tax`.
 COUNTRIES = ["de", "dj", "dk", "fr", "us"]
 PIN = "chaos:*,pool:*"
@@ -33,24 +30,18 @@ DECOYS = {
 }
 
 
-def is_limited(worker):
-    return SENECA_IS_LIMITED and worker == "seneca"
-
-
 def served_by(worker):
     """Lists the general pattern first, so that a starting worker briefly serves nothing better."""
     servers = {**ROUTES, **DECOYS}
     own = [pattern for pattern in reversed(servers) if worker in servers[pattern]]
-    return own if is_limited(worker) else [GENERAL, *own]
+    return [GENERAL, *own]
 
 
-def questions(worker):
+def questions():
     """Returns the calls that a worker makes in turn, as pairs of a country and a style."""
-    countries = ["de", "dk"] if is_limited(worker) else COUNTRIES
-    pairs = [(country, style) for style in ("plain", "shard") for country in countries]
+    pairs = [(country, style) for style in ("plain", "shard") for country in COUNTRIES]
     # For `us`, most members have no second pattern to pass the call on to.
-    without_prior = ["us", "fr"] if SENECA_IS_LIMITED else ["us"]
-    return pairs + [(country, "prior") for country in countries if country not in without_prior]
+    return pairs + [(country, "prior") for country in COUNTRIES if country != "us"]
 
 
 def matching(country):

@@ -214,7 +214,7 @@ class Audit:
             self.fail("graceful-shutdown", caller, f"it got {code}, which is not a refusal")
         elif len(self.pool) > 1 and not self.ledger.may_refuse(caller, self.start, self.end):
             self.fail("graceful-shutdown", caller, f"it got {code}, but wasn't stopping")
-        elif len(self.pool) > 1 and code not in REFUSALS and not routes.is_limited(caller):
+        elif len(self.pool) > 1 and code not in REFUSALS:
             self.fail("graceful-shutdown", caller, f"it got {code}, although there was a provider")
 
     def reaches_all(self):

@@ -3,105 +3,21 @@
 // GRAPEVINE is the path to the `grapevine` binary.
 //
 //     npm ci --prefix tests/seneca
-//     GRAPEVINE=target/debug/grapevine node --test tests/seneca/plugin.test.js
+//     GRAPEVINE=target/debug/grapevine node --test tests/seneca/*.test.js
 
 const { AsyncResource } = require('node:async_hooks')
 const { spawn } = require('node:child_process')
-const { createSocket } = require('node:dgram')
 const { once } = require('node:events')
-const { mkdtempSync, readFileSync, rmSync, writeFileSync } = require('node:fs')
+const { readFileSync, writeFileSync } = require('node:fs')
 const { createServer } = require('node:net')
-const { tmpdir } = require('node:os')
 const { join } = require('node:path')
 const { createInterface } = require('node:readline')
-const { after, afterEach, test } = require('node:test')
+const { test } = require('node:test')
 const { setTimeout: sleep } = require('node:timers/promises')
 const assert = require('node:assert/strict')
 const Gossip = require('../../bindings/node')
-const Seneca = require(process.env.SENECA || 'seneca-3')
-
-// A busy machine takes seconds to start a few processes.
-const TIMEOUT_MS = 60_000
-const FAST = ['--interval', '200ms']
-
-const instances = new Set()
-const processes = new Set()
-const folder = mkdtempSync(join(tmpdir(), 'grapevine-seneca-'))
-// Use only control sockets of the agents that these tests start.
-process.env.XDG_RUNTIME_DIR = folder
-delete process.env.GRAPEVINE_CONTROL
-
-afterEach(async () => {
-  // Close the instances first, while the processes can confirm that they leave.
-  await Promise.all([...instances].map(close))
-  for (const child of processes) child.kill('SIGKILL')
-  processes.clear()
-})
-after(() => rmSync(folder, { recursive: true }))
-
-/** Creates a Seneca instance. `actions` is {pattern: (message, instance, meta) => result}. */
-function seneca(actions = {}) {
-  const instance = Seneca({ log: 'silent', timeout: TIMEOUT_MS })
-  instances.add(instance)
-  add(instance, actions)
-  return instance
-}
-
-function add(instance, actions) {
-  for (const [pattern, action] of Object.entries(actions)) {
-    instance.add(pattern, async function (message, respond, meta) {
-      let result
-      try {
-        result = await action(message, this, meta)
-      } catch (error) {
-        return respond(error)
-      }
-      respond(null, result)
-    })
-  }
-}
-
-async function close(instance) {
-  instances.delete(instance)
-  await new Promise((resolve) => instance.close(resolve))
-}
-
-/** Starts a member. It offers these actions if the options have a pin. */
-async function member(options, actions) {
-  const instance = seneca(actions)
-  const joined = await Gossip(instance).start({ args: FAST, ...options })
-  return { instance, joined, addr: joined.addr, act: (...message) => act(instance, ...message) }
-}
-
-function act(instance, ...message) {
-  return new Promise((resolve, reject) => {
-    instance.act(...message, (error, result) => (error ? reject(error) : resolve(result)))
-  })
-}
-
-/** Starts two members: a server with these actions and this pin, and a client. */
-async function pair(pin, actions, options) {
-  const server = await member({ pin, ...options }, actions)
-  const client = await member({ seeds: [server.addr] })
-  return { server, client }
-}
-
-async function until(what, condition) {
-  const deadline = Date.now() + TIMEOUT_MS
-  while (!(await condition())) {
-    assert(Date.now() < deadline, `not within ${TIMEOUT_MS} ms: ${what}`)
-    await sleep(20)
-  }
-}
-
-async function fails(promise, code) {
-  const error = await promise.then(
-    (result) => assert.fail(`${code} expected, got ${JSON.stringify(result)}`),
-    (error) => error,
-  )
-  assert.equal(error.code, code, error.message)
-  return error
-}
+const { FAST, TIMEOUT_MS, act, add, close, fails, folder, freePort } = require('./support')
+const { member, pair, processes, seneca, startAgent, until } = require('./support')
 
 /** Starts a member in its own process. */
 async function startProcess(options, ...cmds) {
@@ -112,32 +28,10 @@ async function startProcess(options, ...cmds) {
   return { child, ...JSON.parse(line) }
 }
 
-/** Starts an agent that does not belong to an instance of the package. */
-async function startAgent(...args) {
-  const program = process.env.GRAPEVINE || 'grapevine'
-  const child = spawn(program, ['agent', '--json', ...FAST, ...args], { stdio: ['ignore', 'pipe', 'inherit'] })
-  processes.add(child)
-  const [line] = await once(createInterface({ input: child.stdout }), 'line')
-  return { child, ...JSON.parse(line) }
-}
-
 function script(name, commands) {
   const path = join(folder, name)
   writeFileSync(path, `#!/bin/sh\n${commands}\n`, { mode: 0o700 })
   return path
-}
-
-/** Finds a free TCP port, with a free UDP port above it. */
-async function freePort() {
-  for (;;) {
-    const server = createServer().listen(0, '127.0.0.1')
-    await once(server, 'listening')
-    const { port } = server.address()
-    const socket = createSocket('udp4').bind(port + 1, '127.0.0.1')
-    const isFree = await once(socket, 'listening').catch(() => false)
-    await Promise.all([server, socket].map((open) => new Promise((done) => open.close(done))))
-    if (isFree) return port
-  }
 }
 
 test('two servers and a client, as in the README of seneca-gossip', async () => {
@@ -461,7 +355,11 @@ test('a missing program and wrong options are reported', async () => {
   await assert.rejects(start(keyed)[1], /has no effect on the agent/)
   assert.throws(() => start({ type: 'http' }), /type is http; .*'tcp'/)
   assert.throws(() => start({ model: 'actor' }), /'observe'/)
+  assert.throws(() => start({ keyFile: 'keys' }), /unknown option keyFile/)
+  for (const key_file of [undefined, null, '', ' ']) assert.throws(() => start({ key_file }), /key_file is empty/)
   assert.throws(() => Gossip({}), /Seneca/)
+  assert.throws(() => Gossip({ root: {}, version: '3.37.0' }), /not 3.37.0/)
+  assert.throws(() => Gossip({ root: {}, version: '3.38.0' }), /has no order/)
 })
 
 test('invalid output of an agent does not end the process', async () => {

@@ -147,11 +147,8 @@ test('variables select the same agent as in the CLI', async (t) => {
 
 test('a misnamed or empty key option is refused', async () => {
   const grapevine = require('..')
-  const member = grapevine.Gossip({ private$: { actrouter: {} } })
-  assert.throws(() => member.start({ keyFile: 'keys' }), /unknown option keyFile/)
   assert.throws(() => new grapevine.Gossiper({ port: 0, keyFile: 'keys' }), /settings.key_file/)
   for (const key_file of [undefined, null, '', ' ']) {
-    assert.throws(() => member.start({ key_file }), /key_file is empty/)
     await assert.rejects(grapevine.start({ key_file }), /key_file is empty/)
   }
 })

@@ -1,0 +1,131 @@
+'use strict'
+// The patterns of a Seneca instance and of its cluster, and the rules for choosing among them.
+
+const { PatternIndex, precedence } = require('./seneca-patterns')
+
+// How many withdrawn patterns are remembered because local actions override them.
+const MAX_WITHDRAWN = 4096
+
+class Routes {
+  #pins
+  // The pattern and the latest action for each local pattern, by name.
+  #local = new Map()
+  // The same for the patterns that other members can call. It is computed on demand.
+  #pinnedCache
+  // The patterns that the cluster offers, including our own, by name.
+  #offered = new Map()
+  #offeredIndex = new PatternIndex()
+  #withdrawn = new Map()
+  #withdrawnIndex = new PatternIndex()
+  #usedAsPrior = new WeakSet()
+
+  constructor(pins) {
+    this.#pins = pins
+  }
+
+  addLocal(pattern, action) {
+    this.#local.set(pattern.name, { pattern, action })
+    this.#pinnedCache = undefined
+  }
+
+  /** The patterns to offer. The most specific comes first, so that no other stands in for it. */
+  toOffer() {
+    return Array.from(this.#pinned.values(), ({ pattern }) => pattern).sort(precedence)
+  }
+
+  /** Records what the cluster offers. Unless the list `isComplete`, nothing counts as withdrawn. */
+  setOffered(patterns, { isComplete }) {
+    const names = new Set(patterns.map(({ name }) => name))
+    for (const pattern of this.#offered.values()) {
+      if (isComplete && !names.has(pattern.name)) this.#withdraw(pattern)
+    }
+    for (const pattern of patterns) {
+      this.#withdrawn.delete(pattern.name)
+      if (!this.#offered.has(pattern.name)) this.#offered.set(pattern.name, pattern)
+    }
+    this.#offeredIndex = new PatternIndex(this.#offered.values())
+    this.#withdrawnIndex = new PatternIndex(this.#withdrawn.values())
+  }
+
+  isOffered({ name }) {
+    return this.#offered.has(name)
+  }
+
+  /** The other member's pattern that gets a message, if it is more specific than `local`. */
+  remoteFor(msg, local, ignored = []) {
+    const best = this.#offeredIndex.matching(msg).find((pattern) => !ignored.includes(pattern))
+    if (!best || this.#pinned.has(best.name)) return undefined
+    const own = local && this.#local.get(local.pattern)
+    return !own || best.beats(own.pattern) ? best : undefined
+  }
+
+  /**
+   * The action for an incoming call, for which the agent has `chosen` a pattern. Seneca's router
+   * knows neither the pins nor which keys are data, so its choice, `local`, only counts if it is a
+   * more specific version that the agent has missed. That happens if it `isNew`, or if its glob
+   * matches a list or a very long text.
+   */
+  actionFor(chosen, msg, local, isNew) {
+    const better = this.#pinned.get(local?.pattern)?.pattern
+    const isMissed = better && chosen.covers(better) && (isNew(better) || !better.matches(msg))
+    if (isMissed) return local
+    return this.#pinned.get(chosen.name)?.action
+  }
+
+  /**
+   * The remote pattern, possibly withdrawn, that gets a message after the `last` local prior. Also
+   * returns the patterns that the call must `skip`.
+   */
+  priorFor(last, msg, { isStrict }) {
+    const known = [...this.#offeredIndex.matching(msg), ...this.#withdrawnIndex.matching(msg)]
+    const others = known.filter(({ name }) => !this.#pinned.has(name)).sort(precedence)
+    if (others.length === 0) return {}
+    const own = [...this.#pinned.values()].filter(({ pattern }) => pattern.matches(msg))
+    const isPrior = (pattern) => {
+      if (isStrict && pattern.name !== last.name) return false
+      // Without a pinned action, the message can reach neither this process nor a replica again,
+      // so it goes to whichever action would have got it without the local ones.
+      if (own.length === 0) return !pattern.beats(last) || this.#isHidden(pattern, msg)
+      // Otherwise, each step has to be more general than the last, so that none is repeated.
+      return pattern.covers(last) && !own.some(({ action }) => action.pattern === pattern.name)
+    }
+    const prior = others.find(isPrior)
+    if (!prior) return {}
+    this.#usedAsPrior.add(prior)
+    const matching = [...own.map(({ pattern }) => pattern), ...others]
+    return { prior, skip: matching.filter((pattern) => pattern.beats(prior)) }
+  }
+
+  get #pinned() {
+    if (this.#pinnedCache) return this.#pinnedCache
+    const routes = this.#pins.flatMap((pin) => [
+      // A pin itself is offered if a more general action runs its messages.
+      { pattern: pin, action: this.#actionBehind(pin) },
+      ...[...this.#local.values()].filter(({ pattern }) => pin.covers(pattern)),
+    ])
+    // The actions of `seneca.client()` only lead elsewhere.
+    const own = routes.filter(({ action }) => action && !action.client)
+    this.#pinnedCache = new Map(own.map((route) => [route.pattern.name, route]))
+    return this.#pinnedCache
+  }
+
+  #isHidden(remote, msg) {
+    const hides = ({ pattern }) => pattern.matches(msg) && !remote.beats(pattern)
+    return [...this.#local.values()].some(hides)
+  }
+
+  #actionBehind(pin) {
+    const general = [...this.#local.values()].filter(({ pattern }) => pattern.covers(pin))
+    return general.sort((one, other) => precedence(one.pattern, other.pattern))[0]?.action
+  }
+
+  #withdraw(pattern) {
+    this.#offered.delete(pattern.name)
+    const isOverridden = [...this.#local.values()].some((own) => pattern.covers(own.pattern))
+    if (isOverridden || this.#usedAsPrior.has(pattern)) this.#withdrawn.set(pattern.name, pattern)
+    const [oldest] = this.#withdrawn.keys()
+    if (this.#withdrawn.size > MAX_WITHDRAWN) this.#withdrawn.delete(oldest)
+  }
+}
+
+module.exports = { Routes }

@@ -1,0 +1,181 @@
+'use strict'
+// An application behaves the same in a cluster as it does on plain Seneca.
+
+const assert = require('node:assert/strict')
+const { join } = require('node:path')
+const { test } = require('node:test')
+const Gossip = require('../../bindings/node')
+const { FAST, act, close, fails, folder, member, pair, seneca, startAgent, until } = require('./support')
+
+const CALM = [...FAST, '--detector-tolerance', '100']
+
+function hook(instance, pattern, onRun) {
+  instance.add(pattern, function (msg, reply) {
+    onRun()
+    this.prior(msg, reply)
+  })
+}
+
+for (const agent of ['dedicated', 'shared']) {
+  test(`random patterns, globs and priors behave as on plain Seneca, with ${agent} agents`, async () => {
+    let state = Number(process.env.SEED ?? 1)
+    const random = () => (state = (Math.imul(state, 1664525) + 1013904223) >>> 0) / 2 ** 32
+    const oneOf = (list) => list[Math.floor(random() * list.length)]
+    const draw = (app, values) => {
+      const pairs = ['cmd', 'kind', 'role'].map((key) => [key, oneOf(values)])
+      return { app, ...Object.fromEntries(pairs.filter(([, value]) => value)) }
+    }
+    const apps = Array.from({ length: 12 }, (_, index) => `a${index}`)
+    const drawPatterns = () => apps.flatMap((app) => [0, 1, 2].map(() => draw(app, ['x', 'y', '*', '', '', ''])))
+    const { Patrun, pattern: nameOf } = seneca().util
+    const route = (patterns, msg) =>
+      patterns.reduce((router, it) => router.add(it, it), Patrun({ gex: true })).find(msg)
+    // Seneca's own choice, without the dead ends that other patterns cause.
+    const best = (patterns, msg) => route(patterns.filter((it) => route([it], msg)), msg)
+    const includes = (patterns, pattern) => patterns.some((it) => nameOf(it) === nameOf(pattern))
+
+    let runs
+    const load = (instance, owner, patterns) => {
+      for (const pattern of patterns) hook(instance, pattern, () => runs.push({ owner, pattern }))
+    }
+    const trace = async (instance, msg) => {
+      runs = []
+      const code = await act(instance, msg).then(() => undefined, (error) => error.code)
+      return { runs, code }
+    }
+
+    const control = join(folder, agent)
+    const seed = await startAgent('--listen', '127.0.0.1:0', '--control', control, ...CALM.slice(2))
+    const place = agent === 'shared' ? { control } : { seeds: [seed.peer], args: CALM }
+    const members = []
+    const everyone = []
+    const start = async (patterns) => {
+      const owner = { patterns, instance: seneca(), plain: seneca(), marker: `app:marker${everyone.length}` }
+      // It can only know of the members that have run at the same time.
+      owner.seen = members.flatMap((other) => other.patterns)
+      for (const other of members) other.seen.push(...patterns)
+      const early = patterns.filter(() => random() < 0.5)
+      const late = patterns.filter((it) => !early.includes(it))
+      load(owner.plain, owner, [...early, ...late])
+      load(owner.instance, owner, early)
+      await Gossip(owner.instance).start({ pin: 'app:*', wait: 0, ...place })
+      load(owner.instance, owner, late)
+      owner.instance.add(owner.marker)
+      members.push(owner)
+      everyone.push(owner)
+    }
+
+    /** Follows the runs from one member to the next, and compares each step with plain Seneca. */
+    const check = async (caller, msg) => {
+      const offered = members.flatMap(({ patterns }) => patterns)
+      const alone = await trace(caller.plain, msg)
+      const { runs: found, code } = await trace(caller.instance, msg)
+      const shown = `${nameOf(msg)} ran ${found.map(({ pattern }) => nameOf(pattern)).join(' > ')}`
+      assert.equal(new Set(found.map(({ pattern }) => pattern)).size, found.length, shown)
+      let next = best(offered, msg)
+      if (!next || includes(caller.patterns, next)) {
+        next = alone.runs[0]?.pattern
+        if (!next) return assert.deepEqual([found.length, code], [0, 'act_not_found'], shown)
+        assert(found[0]?.owner === caller, shown)
+      }
+      while (next && includes(offered, next)) {
+        assert.equal(nameOf(found[0]?.pattern), nameOf(next), shown)
+        const { owner } = found[0]
+        const isNext = ({ pattern }) => pattern === nameOf(next)
+        const action = Object.values(owner.plain.private$.actdef).findLast(isNext)
+        const { runs: chain } = await trace(owner.plain, { ...msg, prior$: action.id })
+        for (const { pattern } of chain) assert(found.shift()?.pattern === pattern, shown)
+        const notReplicated = owner.seen.filter((it) => !includes(owner.patterns, it))
+        next = best(notReplicated, chain.at(-1).pattern)
+      }
+      assert.deepEqual([found.length, code], [0, next ? 'act_not_found' : undefined], shown)
+    }
+
+    for (const patterns of [[], drawPatterns(), drawPatterns()]) await start(patterns)
+    for (let round = 0; round < 3; round++) {
+      if (members.length === 3) await start(drawPatterns())
+      else await close(members.splice(oneOf([1, 2, 3]), 1)[0].instance)
+      const isCurrent = ({ instance }) => everyone.every((it) => instance.has(it.marker) === members.includes(it))
+      await until('all know the same members', () => members.every(isCurrent))
+      for (const app of [...apps, ...apps, ...apps]) {
+        const msg = draw(app, ['x', 'y', 'x', 'y', 'z', ''])
+        for (const caller of members) await check(caller, msg)
+      }
+    }
+  })
+}
+
+test('at startup, a message waits for the cluster, and subscribers see it once', async () => {
+  const server = await member({ pin: 'cmd:tax' }, { 'cmd:tax,country:de': () => ['german'] })
+  const client = seneca({ 'cmd:tax': () => ['general'] })
+  const seen = []
+  client.sub('cmd:tax', ({ country }) => seen.push(country))
+  Gossip(client).start({ seeds: [server.addr], args: CALM, wait: 0 })
+  const results = await Promise.all(['de', 'fr'].map((country) => act(client, { cmd: 'tax', country })))
+  assert.deepEqual([results.flat(), seen], [['german', 'general'], ['de', 'fr']])
+})
+
+test('local actions work while the seeds are down', async () => {
+  const alone = await member({ seeds: ['127.0.0.1:1'] }, { 'cmd:tax': () => ['general'] })
+  assert.deepEqual(await alone.act('cmd:tax'), ['general'])
+})
+
+test('a guard gets the calls that only Seneca can match with its glob', async () => {
+  const { client } = await pair('cmd:read', { 'cmd:read': () => ['open'], 'cmd:read,path:secret*': () => ['guard'] })
+  for (const path of ['secret1', ['secret1'], `secret${'/'.repeat(2000)}`])
+    assert.deepEqual(await client.act({ cmd: 'read', path }), ['guard'])
+})
+
+test('a guard gets a call that has waited for its plugin to load', async (t) => {
+  const { server, client } = await pair('cmd:read', { 'cmd:read': () => ['open'] })
+  const observer = await Gossip.start({ seed: server.addr })
+  t.after(() => observer.close())
+  let finish
+  server.instance.use(function database() {
+    this.add('init:database', (_, reply) => (finish = reply))
+  })
+  server.instance.use(function guard() {
+    this.add('cmd:read,path:secret', (_, reply) => reply(['guard']))
+  })
+  await until('it is loading', () => finish)
+  const call = client.act('cmd:read,path:secret')
+  // This returns once the server's agent has a later message.
+  await observer.tellAll('cmd:read')
+  finish()
+  assert.deepEqual(await call, ['guard'])
+})
+
+test('unpinned hooks override a remote action, and fail once it has gone', async () => {
+  const server = await member({ pin: 'role:db' }, { 'role:db,cmd:save': () => ['saved'] })
+  const client = await member({ seeds: [server.addr], wait: 0 })
+  let runs = 0
+  for (const pattern of ['role:db', 'role:db,cmd:save']) hook(client.instance, pattern, () => runs++)
+  assert.deepEqual([await client.act('role:db,cmd:save'), runs], [['saved'], 2])
+  await close(server.instance)
+  await fails(client.act('role:db,cmd:save'), 'act_not_found')
+})
+
+test('a wrapper that a remote action skips causes one warning', async () => {
+  const { client } = await pair('role:mail', { 'role:mail,cmd:send': () => ['sent'] })
+  const warnings = []
+  client.instance.log.warn = (text) => warnings.push(text)
+  client.instance.wrap('role:mail', assert.fail)
+  for (let i = 0; i < 3; i++) assert.deepEqual(await client.act('role:mail,cmd:send'), ['sent'])
+  assert.equal(warnings.length, 1)
+  assert.match(warnings[0], /use add\('cmd:send,role:mail'\)/)
+})
+
+test('a handler gets the transaction ID and a message that it can clone', async () => {
+  const { client } = await pair('role:job', { 'role:job': (msg, _, { tx }) => [structuredClone(msg).size, tx] })
+  assert.deepEqual(await client.act({ role: 'job', size: 3, tx$: 'Root=1:a b' }), [3, 'Root=1:a b'])
+})
+
+test("an error keeps its name, a numeric code, and the details of Seneca's `fail`", async () => {
+  const { server, client } = await pair('role:db', {
+    'role:db,cmd:take': (_, instance) => instance.fail('no_stock', { item: 7 }),
+    'role:db,cmd:insert': () => Promise.reject(Object.assign(new RangeError('duplicate'), { code: 11000 })),
+  })
+  const summary = ({ name, code, details, orig }) => [orig?.name ?? name, code, details?.item, orig?.code]
+  for (const msg of ['role:db,cmd:take', 'role:db,cmd:insert'])
+    assert.deepEqual(await client.act(msg).catch(summary), await server.act(msg).catch(summary))
+})
