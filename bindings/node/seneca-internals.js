@@ -46,16 +46,35 @@ class Internals {
     }
   }
 
+  /** The action that plain Seneca would run for a message, if any. */
+  findLocal(msg) {
+    return this.#seneca.find(msg, { exact: false })
+  }
+
+  /** The first of an action's local priors that has another pattern, if any. */
+  generalPriorOf(action) {
+    let prior = action.priordef
+    while (prior?.raw && prior.pattern === action.pattern) prior = prior.priordef
+    return prior?.raw && prior
+  }
+
   /** Creates an action that is not in the router, and calls `run({seneca, msg, meta, reply})`. */
   define({ pattern, plugin = {} }, run) {
     function func(msg, reply) {
       run({ seneca: this, msg, meta: this.private$.act.meta, reply })
     }
     const id = `grapevine/${pattern}`
-    this.#seneca.private$.stats.actmap[pattern] ??= { id, calls: 0, done: 0, fails: 0, time: {} }
+    this.#countCalls(pattern)
     const { name: plugin_name, tag: plugin_tag, fullname: plugin_fullname } = plugin
     const origin = { plugin, plugin_name, plugin_tag, plugin_fullname }
     return { id, name: 'remote', func, pattern, client: true, rules: {}, priorpath: '', ...origin }
+  }
+
+  /** Names the pattern that a held message has gone to, for Seneca's errors and logs. */
+  rename({ seneca, meta }, pattern) {
+    this.#countCalls(pattern)
+    seneca.private$.act.def.pattern = pattern
+    meta.pattern = pattern
   }
 
   /** Makes `run` the prior of an action, unless that has a local one. */
@@ -76,6 +95,10 @@ class Internals {
   /** The pattern of the action that `seneca.close()` runs. */
   get closePattern() {
     return this.#seneca.version.startsWith('3') ? 'role:seneca,cmd:close' : 'sys:seneca,cmd:close'
+  }
+
+  #countCalls(pattern) {
+    this.#seneca.private$.stats.actmap[pattern] ??= { calls: 0, done: 0, fails: 0, time: {} }
   }
 
   #interceptFind() {

@@ -120,7 +120,8 @@ function compareTexts(one, other) {
 
 /** A field of a message as text or as an object, or undefined if the agent would see no value. */
 function fieldOf(msg, key) {
-  const value = Object.hasOwn(msg, key) ? msg[key] : undefined
+  const field = Object.hasOwn(msg, key) ? msg[key] : undefined
+  const value = typeof field?.toJSON === 'function' ? field.toJSON() : field
   if (value === undefined || value === null || typeof value === 'function') return undefined
   return typeof value === 'object' ? value : String(value)
 }

@@ -51,6 +51,15 @@ class Routes {
     return this.#offered.has(name)
   }
 
+  /** Whether a local action stands in front of another member's, and isn't a replica of it. */
+  overrides({ pattern }) {
+    return this.#offered.has(pattern) && !this.#pinned.has(pattern)
+  }
+
+  isPinned(msg) {
+    return this.#pins.some((pin) => pin.matches(msg))
+  }
+
   /** The other member's pattern that gets a message, if it is more specific than `local`. */
   remoteFor(msg, local, ignored = []) {
     const best = this.#offeredIndex.matching(msg).find((pattern) => !ignored.includes(pattern))

@@ -38,6 +38,9 @@ const OFFERED = 'grapevine/service'
 const CHANGES = setOf(`
   service_offered service_changed service_withdrawn missed update delete peer_failed peer_left
   ready`)
+const NOT_JOINED =
+  "this member hasn't joined its cluster, so messages and priors go to the actions that it knows, " +
+  "and may miss other members' actions; check `seeds` and the network"
 // The incoming call of a Seneca delegate, which the delegates of its nested messages inherit.
 const INCOMING = Symbol('incoming')
 
@@ -82,6 +85,9 @@ class Member {
   #observed = new Set()
   // The pins of `seneca.wrap` that haven't caused a warning yet.
   #wrapped = new Set()
+  // The actions that override a remote one, and whose priors have been checked.
+  #checked = new WeakSet()
+  #startedAt
   #held = new Waiters()
   #heldCount = 0
   #calls = new Calls()
@@ -119,6 +125,7 @@ class Member {
       )
     }
     this.#options = options
+    this.#startedAt = Date.now()
     // A respawned agent must get the same key, even if the application has changed its variables.
     this.#environment = environment()
     this.#pins = this.#pinsOf(options.pin ?? options.pins)
@@ -326,6 +333,7 @@ class Member {
   #adopt(action, fields, isStrict) {
     const pattern = new Pattern(fields)
     this.#routes.addLocal(pattern, action)
+    this.#held.wakeAll()
     if (action.client) return
     this.#internals.appendPrior(action, (message) => this.#passOn(pattern, message, { isStrict }))
     if (!this.#hasAgent || this.#isOfferDue) return
@@ -469,10 +477,7 @@ class Member {
 
   #doWithoutCluster() {
     if (this.#knowsCluster) return
-    this.#seneca.log.warn(
-      "this member hasn't joined its cluster, so messages go to the actions that it knows, and " +
-        'may miss more specific ones; check `seeds` and the network',
-    )
+    this.#seneca.log.warn(NOT_JOINED)
     this.#knowsCluster = true
     this.#held.wakeAll()
   }
@@ -495,6 +500,7 @@ class Member {
     }
     if (staysLocal(seneca, msg)) return local
     const remote = this.#routes.remoteFor(msg, local)
+    if (local && !remote) this.#warnIfDiverted(local)
     const isUndecided = local ? this.#awaitsCluster : !this.#knowsCluster || this.#isInWaitPeriod
     if (!remote && !isUndecided) return local
     const like = remote ? { pattern: remote.name } : (local ?? { pattern: '' })
@@ -513,11 +519,13 @@ class Member {
   async #route(local, message) {
     const withdrawn = []
     const find = () => this.#routes.remoteFor(message.msg, local, withdrawn)
-    const mustWait = () => this.#awaitsCluster || (this.#awaitsOffers && !local && !find())
+    const isMissing = () => !(local ??= this.#internals.findLocal(message.msg)) && !find()
+    const mustWait = () => (isMissing() && this.#awaitsOffers) || this.#awaitsCluster
     for (;;) {
-      if (mustWait()) await this.#holdWhile(mustWait, message)
+      if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: Boolean(local) })
       const remote = find()
       if (!remote) break
+      this.#internals.rename(message, remote.name)
       this.#warnIfWrapped(remote, message.msg)
       try {
         return await this.#forward(remote, message)
@@ -536,22 +544,35 @@ class Member {
     const nothing = meta.dflt ? { ...meta.dflt } : null
     if (staysLocal(seneca, msg)) return reply(null, nothing)
     const passOn = async () => {
-      if (this.#awaitsCluster) await this.#holdWhile(() => this.#awaitsCluster, message)
-      const { prior, skip } = this.#routes.priorFor(last, msg, options)
+      const find = () => this.#routes.priorFor(last, msg, options)
+      // An unpinned hook is probably there for an action whose provider may still be starting.
+      const expectsPrior = !meta.fatal && !this.#routes.isPinned(msg) && !this.#calls.isDraining
+      const isMissing = () => expectsPrior && this.#awaitsOffers && !find().prior
+      const mustWait = () => this.#awaitsCluster || isMissing()
+      if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: true })
+      const { prior, skip } = find()
       if (prior) await this.#forward(prior, message, skip)
       else process.nextTick(reply, null, nothing)
     }
     failOnError(passOn(), message)
   }
 
-  async #holdWhile(mustWait, { seneca, meta }) {
+  async #holdWhile(mustWait, { seneca, meta }, { hasFallback }) {
     if (this.#calls.isDraining && !seneca[INCOMING] && !currentCall() && !this.#awaitsCluster)
       throw refused('stopped', 'this member was closed')
+    // A timeout during a plugin's `init` would end the process.
+    const mayGoAhead = () => hasFallback && (meta.fatal || !this.#awaitsCluster)
+    const halfTime = new Deadline(this.#startedAt + meta.timeout / 2 - Date.now())
     const deadline = new Deadline(timeLeft(meta))
     const release = this.#calls.hold()
     this.#heldCount++
     try {
-      while (mustWait()) if (!(await this.#held.wait(deadline))) throw notSent()
+      while (mustWait()) {
+        if (await this.#held.wait(mayGoAhead() ? halfTime : deadline)) continue
+        if (!mayGoAhead()) throw notSent()
+        if (this.#awaitsCluster) this.#seneca.log.warn(NOT_JOINED)
+        return
+      }
     } finally {
       // By then, the message is on its way.
       setImmediate(() => {
@@ -559,6 +580,17 @@ class Member {
         release()
       })
     }
+  }
+
+  #warnIfDiverted(action) {
+    if (!this.#routes.overrides(action) || this.#checked.has(action)) return
+    this.#checked.add(action)
+    const prior = this.#internals.generalPriorOf(action)
+    if (!prior) return
+    this.#seneca.log.warn(
+      `the prior of ${action.pattern} is the local action ${prior.pattern}, not the other member's ` +
+        'action that it overrides; to reach that one, add it with strict$: { add: true }',
+    )
   }
 
   #warnIfWrapped(remote, msg) {

@@ -186,7 +186,7 @@ class Driver:
         if unit.starts > 1:
             # These calls are the first thing that the new node sees, before it knows its cluster.
             for worker in workers_of(name):
-                for _ in routes.questions():
+                for _ in routes.questions(worker):
                     self.issue(self.plan.tax(worker))
         end = time.time() + PATIENCE
         while not (name in self.ledger.ready or await self.has_joined(unit)):

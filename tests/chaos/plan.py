@@ -163,7 +163,7 @@ class Plan:
         self.sharing = SharingPlan(seed)
         self.decks = {}
         self.busy_keys = {name: itertools.cycle(range(BUSY_KEYS)) for name in SHARERS}
-        self.questions = {name: itertools.cycle(routes.questions()) for name in WORKERS}
+        self.questions = {name: itertools.cycle(routes.questions(name)) for name in WORKERS}
         self.spared = []
         self.units = [name for name in WORKERS if name != "shell"] + AGENTS
         self.random.shuffle(self.units)

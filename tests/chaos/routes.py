@@ -37,11 +37,13 @@ def served_by(worker):
     return [GENERAL, *own]
 
 
-def questions():
+def questions(worker):
     """Returns the calls that a worker makes in turn, as pairs of a country and a style."""
-    pairs = [(country, style) for style in ("plain", "shard") for country in COUNTRIES]
+    # Seneca's own router loses the worker's glob behind its exact pattern, with or without us.
+    countries = [it for it in COUNTRIES if (worker, it) != ("seneca", "us")]
+    pairs = [(country, style) for style in ("plain", "shard") for country in countries]
     # For `us`, most members have no second pattern to pass the call on to.
-    return pairs + [(country, "prior") for country in COUNTRIES if country != "us"]
+    return pairs + [(country, "prior") for country in countries if country != "us"]
 
 
 def matching(country):

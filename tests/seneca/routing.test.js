@@ -179,3 +179,30 @@ test("an error keeps its name, a numeric code, and the details of Seneca's `fail
   for (const msg of ['role:db,cmd:take', 'role:db,cmd:insert'])
     assert.deepEqual(await client.act(msg).catch(summary), await server.act(msg).catch(summary))
 })
+
+test('a hook that hides a remote action behind a local prior causes a warning, unless it is strict', async () => {
+  const { client } = await pair('role:db', { 'role:db,cmd:a': () => ['remote'], 'role:db,cmd:b': () => ['remote'] })
+  await client.act('role:db,cmd:b')
+  const warnings = []
+  client.instance.log.warn = (text) => warnings.push(text)
+  client.instance.add('role:db', (_, reply) => reply(['local']))
+  assert.deepEqual(await client.act({ role: 'db', cmd: { toJSON: () => 'a' } }), ['remote'])
+  for (const pattern of ['role:db,cmd:a', 'role:db,cmd:b,strict$:{add:true}']) hook(client.instance, pattern, () => {})
+  assert.deepEqual([await client.act('role:db,cmd:a'), await client.act('role:db,cmd:b')], [['local'], ['remote']])
+  assert.equal(warnings.length, 1)
+})
+
+test('at startup, a hook waits for its provider, and a message for its plugin', async () => {
+  const client = await member({ wait: 60_000 })
+  hook(client.instance, 'role:db', () => {})
+  const calls = [client.act('role:db'), client.act('role:late')]
+  await member({ pin: 'role:db', seeds: [client.addr] }, { 'role:db': () => ['saved'] })
+  client.instance.add('role:late', (_, reply) => reply(['late']))
+  assert.deepEqual(await Promise.all(calls), [['saved'], ['late']])
+})
+
+test('a message whose timeout would be fatal does not wait out the join', async () => {
+  const options = { seeds: ['127.0.0.1:1'], args: ['--interval', '5s'] }
+  const alone = await member(options, { 'cmd:load': () => ['loaded'] })
+  assert.deepEqual(await alone.act('cmd:load,fatal$:true,timeout$:6000'), ['loaded'])
+})

@@ -63,9 +63,7 @@ for (const suite of ['basictest', 'basicpintest']) {
     const both = { use: (plugin) => server.instance.use(plugin), client: () => client.instance }
     client.instance.client = both.client
     // Seneca 4 has dropped this alias.
-    server.instance.good = function (result) {
-      this.reply(result)
-    }
+    server.instance.inward(({ ctx, data }) => void (ctx.seneca.good = data.reply))
     // The suite gives a one-way message 222 ms to arrive, which is too little on a busy machine.
     let hasArrived = false
     server.instance.sub('faf:1', () => (hasArrived = true))
