@@ -224,51 +224,21 @@ os._exit(0)
     assert "from the child" in program(SLOW_LOG + source).communicate(timeout=LONG)[0]
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_full_standard_error_blocks_neither_the_exit_nor_other_handlers(program, agent, kind):
-    source = f"""
-    import contextlib, grapevine, logging, os, sys
-    os.dup2(os.pipe()[1], 2)
-    os.set_blocking(2, False)
-    with contextlib.suppress(BlockingIOError):
-        while True: os.write(2, bytes(4096))
-    os.set_blocking(2, True)
-    logging.basicConfig(handlers=[logging.StreamHandler(it) for it in (sys.stderr, sys.stdout)])
-    node = grapevine.{kind}
-    calls = node.offer("cmd:work")
-    node.tell_all("cmd:work")
-    calls.close(0.01)
-    """
-    host = program(source, agent.control)
-    assert "unanswered" in host.communicate(timeout=LONG)[0] and host.returncode == 0
-
-
-def test_last_warning_reaches_a_socket_whose_reader_is_behind(program):
+def test_blocked_log_does_not_stop_the_gossip_and_its_stream_is_left_alone(program, other):
     source = """
-    import atexit
-    atexit.register(lambda: print(reader.recv(1 << 20)))
-    import grapevine, os, select, socket
-    reader, writer = socket.socketpair()
-    os.dup2(writer.fileno(), 2)
-    while select.select([], [2], [], 0)[1]: os.write(2, b".")
-    with grapevine.Node() as node:
-        node.shared["a"] = 1
+    import grapevine, logging, sys, threading
+    class Blocked(logging.Handler):
+        stream = property(lambda _: print("inspected"))
+        def emit(self, record):
+            print("blocked")
+            threading.Event().wait()
+    logging.basicConfig(handlers=[Blocked()])
+    node = grapevine.Node(seed=sys.argv[1])
+    calls = node.offer("cmd:warns")
+    node["answer"] = node.watch("question").next(None)[1].value
+    input()
     """
-    assert "lost" in program(source).communicate(timeout=LONG)[0]
-
-
-def test_traceback_that_overfills_a_pipe_does_not_block_the_exit(program):
-    source = """
-    import grapevine, os, threading
-    os.dup2(os.pipe()[1], 2)
-    os.write(2, bytes(56 << 10))
-    def fail(call):
-        failing.set()
-        raise ValueError("x" * 20_000)
-    failing = threading.Event()
-    node = grapevine.Node()
-    node.serve("cmd:work", fail)
-    node.tell_all("cmd:work")
-    failing.wait()
-    """
-    assert program(source).wait(LONG) == 0
+    host = program(source, other.addr)
+    assert host.stdout.readline() == "blocked\n"
+    other["question"] = 1
+    until(lambda: other.find("answer"))

@@ -657,9 +657,12 @@ def _filter(zone: str | None, **conditions: Any) -> dict[str, Any]:
 def _leave_all() -> None:
     _forks.notice_fork()
     _let_threads_end_quietly()
-    with log.exiting():
+    try:
         for node in list(_open):
             node.close()
+    finally:
+        log.flush()
+        _forks.wait_for_threads()
 
 
 def _let_threads_end_quietly() -> None:

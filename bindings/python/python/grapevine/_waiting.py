@@ -40,7 +40,6 @@ TIMEOUT = 10
 MAX_POLLING = 16
 # How often a waiter checks its stream while the process is out of descriptors.
 BLIND_STEP = 0.02
-THREAD_NAME = "grapevine"
 ENDED = ("stopped", "closed")
 
 
@@ -321,7 +320,7 @@ def start_thread(work: Callable[..., None], *arguments: Any) -> threading.Thread
         if os.getpid() != process:
             threading.Event().wait()
 
-    thread = threading.Thread(target=main, name=THREAD_NAME, daemon=True)
+    thread = threading.Thread(target=main, name="grapevine", daemon=True)
     thread.start()
     return thread
 
