@@ -14,6 +14,7 @@ import tempfile
 import threading
 import time
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -151,6 +152,22 @@ def play(servers, folder, seconds):
     expect_recovery(4)
 
 
+def check_commands(folder, kind):
+    """Each request runs exactly once, although its worker has a subscription and starts commands."""
+    orders = Path(folder, f"orders-{kind}")
+    command = ["env", f"ORDERS={orders}", sys.executable, "-m", "gunicorn", "--log-level=warning"]
+    command += [f"--worker-class={kind}", "--threads=8", f"--pythonpath={ROOT}/tests/web"]
+    server = Server(kind, [*command, "--bind=127.0.0.1:PORT", "orders:app"])
+    until(f"{kind} starts", server.is_up)
+    paths = [f"/orders/{number}" if number % 5 else "/command" for number in range(400)]
+    with ThreadPoolExecutor(6) as clients:
+        responses = [clients.submit(server.ask, path, "POST") for path in paths]
+    ran = sorted(map(int, orders.read_text().split()))
+    placed = [number for number in range(400) if number % 5]
+    assert ran == placed, f"{kind}: {len(placed)} orders ran {len(ran)} times"
+    assert all(response.result() == {} for response in responses)
+
+
 def check_guides():
     for language, example in RECIPES.items():
         guide = (ROOT / f"bindings/{language}/README.md").read_text("utf-8")
@@ -194,6 +211,8 @@ def run(folder, seconds):
     done.set()
     for load in loads:
         load.join()
+    for kind in "gevent", "gthread":
+        check_commands(folder, kind)
     for it in servers:
         summary = f"{len(it.times)} requests, {len(it.problems)} problems"
         print(f"{it.name}: {summary}, the slowest took {max(it.times):.2f} s", *it.problems[:3])

@@ -22,8 +22,13 @@ DELAY_STEP = 0.001
 # Everything with an `abandon` method that a forked child must let go of. A child that kept the
 # connections would keep its parent's offers alive.
 not_for_children: weakref.WeakSet[Any] = weakref.WeakSet()
-# What runs in a child after that.
+# What runs in a child after that. None of this may log, block, yield or start a thread, because the
+# child may be about to run a command. It could wait forever for a lock that the parent held, and
+# under gevent the application's greenlets would run a second time.
 in_child: list[Callable[[], None]] = []
+# What may do those things. It runs in the parent, unless the fork bypasses Python's hooks. It then
+# runs when the child uses a node.
+on_fork: list[Callable[[], None]] = []
 
 _process = os.getpid()
 # One for each process, because the parent's lock may have been held during the fork.
@@ -37,24 +42,8 @@ _delaying: dict[object, int] = {}
 
 def notice_fork() -> None:
     """Call this before you use anything that depends on a thread. uWSGI forks without telling."""
-    global _process, _is_cleaning_up
-    if _process == os.getpid():
-        return
-    with _locks.setdefault(os.getpid(), threading.RLock()):
-        if _process == os.getpid() or _is_cleaning_up:
-            return
-        _is_cleaning_up = True
-        try:
-            _forking.clear()
-            _delaying.clear()
-            _close_inherited_sockets()
-            for inherited in list(not_for_children):
-                inherited.abandon()
-            for callback in in_child:
-                callback()
-        finally:
-            _process = os.getpid()
-            _is_cleaning_up = False
+    if _process != os.getpid():
+        _clean_up([*on_fork, *in_child])
 
 
 def unshared(opened: socket.socket) -> socket.socket:
@@ -117,6 +106,25 @@ def check_thread_is_safe() -> None:
         raise reported("forked", text, not_run=True)
 
 
+def _clean_up(callbacks: list[Callable[[], None]]) -> None:
+    global _process, _is_cleaning_up
+    with _locks.setdefault(os.getpid(), threading.RLock()):
+        if _process == os.getpid() or _is_cleaning_up:
+            return
+        _is_cleaning_up = True
+        try:
+            _forking.clear()
+            _delaying.clear()
+            _close_inherited_sockets()
+            for inherited in list(not_for_children):
+                inherited.abandon()
+            for callback in callbacks:
+                callback()
+        finally:
+            _process = os.getpid()
+            _is_cleaning_up = False
+
+
 def _close_inherited_sockets() -> None:
     """If we notice the fork late, a daemon may have closed them and reused their numbers."""
     for inherited, identity in list(_sockets.items()):
@@ -129,6 +137,8 @@ def _close_inherited_sockets() -> None:
 
 
 def _before_fork() -> None:
+    for callback in on_fork:
+        callback()
     _forking.add(threading.get_ident())
     wait_for_threads()
 
@@ -137,5 +147,9 @@ def _after_fork() -> None:
     _forking.discard(threading.get_ident())
 
 
+def _in_child() -> None:
+    _clean_up(in_child)
+
+
 # These run in reverse order before a fork, and ours must not wait while `logging` holds its lock.
-os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=notice_fork)
+os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_in_child)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import os
 import time
 import weakref
 from collections.abc import AsyncIterator, Generator, Iterator
@@ -25,7 +26,7 @@ class Waitable:
     def __init__(self, source: Any) -> None:
         self._source = source
         self._is_closed = False
-        weakref.finalize(self, source.close).atexit = False
+        weakref.finalize(self, _close_in, os.getpid(), source).atexit = False
 
     def fileno(self) -> int:
         """Returns a descriptor for event loops, which is readable while an item is available.
@@ -185,3 +186,9 @@ class Messages(Stream["Message | Missed"]):
 
     def _convert(self, form: Any) -> Message | Missed:
         return delivery_of(form)
+
+
+def _close_in(process: int, source: Any) -> None:
+    """Garbage can be collected right after a fork, where closing a source must not block."""
+    if os.getpid() == process:
+        source.close()
