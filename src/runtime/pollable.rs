@@ -44,6 +44,12 @@ impl<S> Pollable<S> {
     pub fn new(source: S, signal: Arc<PollSignal>) -> Self {
         Pollable { source, signal }
     }
+
+    /// Returns a handle that keeps the descriptor open, but not the source. Not public API.
+    #[doc(hidden)]
+    pub fn descriptor(&self) -> Pollable<()> {
+        Pollable::new((), self.signal.clone())
+    }
 }
 
 impl<S> Deref for Pollable<S> {

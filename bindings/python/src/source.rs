@@ -1,6 +1,6 @@
 //! The streams that Python waits for: events, changes, messages, calls and log messages.
 
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, IntoRawFd, RawFd};
 use std::time::Duration;
 
 use grapevine::{Delivery, Pollable, RecvTimeoutError, SharedEntry, Subscription, Watch};
@@ -10,6 +10,7 @@ use pyo3::prelude::*;
 
 use crate::convert::{Problem, Result, plain};
 use crate::owned::Owned;
+use crate::task::Descriptor;
 
 pub(crate) enum Kind {
     Events(Pollable<Subscription>),
@@ -20,15 +21,15 @@ pub(crate) enum Kind {
     Log(Pollable<Subscription<LogLine>>),
 }
 
-impl AsFd for Kind {
-    fn as_fd(&self) -> BorrowedFd<'_> {
+impl Kind {
+    fn descriptor(&self) -> Pollable<()> {
         match self {
-            Kind::Events(source) => source.as_fd(),
-            Kind::Changes(source) => source.as_fd(),
-            Kind::SharedChanges(source) => source.as_fd(),
-            Kind::Messages(source) => source.as_fd(),
-            Kind::Calls(source) => source.as_fd(),
-            Kind::Log(source) => source.as_fd(),
+            Kind::Events(source) => source.descriptor(),
+            Kind::Changes(source) => source.descriptor(),
+            Kind::SharedChanges(source) => source.descriptor(),
+            Kind::Messages(source) => source.descriptor(),
+            Kind::Calls(source) => source.descriptor(),
+            Kind::Log(source) => source.descriptor(),
         }
     }
 }
@@ -52,12 +53,17 @@ impl Source {
 #[pymethods]
 impl Source {
     fn fileno(&self) -> Result<RawFd> {
-        Ok(self.0.get()?.as_fd().as_raw_fd())
+        Ok(self.0.get()?.descriptor().as_raw_fd())
+    }
+
+    /// Keeps the descriptor open during a wait, even if this source is closed.
+    fn descriptor(&self) -> Result<Descriptor> {
+        Ok(Descriptor(Owned::new(self.0.get()?.descriptor())))
     }
 
     /// Returns a copy of the descriptor, which the caller has to close.
     fn duplicate(&self) -> PyResult<RawFd> {
-        Ok(self.0.get()?.as_fd().try_clone_to_owned()?.into_raw_fd())
+        Ok(self.0.get()?.descriptor().as_fd().try_clone_to_owned()?.into_raw_fd())
     }
 
     /// Returns the next item if one is available. Fails with `stopped` after the last one.

@@ -77,7 +77,7 @@ impl Task {
 
 /// Readable once its task has ended, and open for as long as this object exists.
 #[pyclass(frozen, module = "grapevine._native")]
-pub(crate) struct Descriptor(Owned<Pollable<()>>);
+pub(crate) struct Descriptor(pub(crate) Owned<Pollable<()>>);
 
 #[pymethods]
 impl Descriptor {

@@ -56,6 +56,26 @@ def test_closed_stream_spares_the_next_owner_of_its_descriptor(node, run):
     run(main())
 
 
+@pytest.mark.parametrize("kind", KINDS)
+def test_greenlet_waits_without_a_duplicate_and_spares_the_next_owner(program, agent, kind):
+    source = f"""
+    from gevent import monkey, sleep, spawn; monkey.patch_all()
+    import grapevine, os, socket, sys
+    stream = grapevine.{kind}.topic("news").subscribe()
+    before = set(os.listdir("/dev/fd"))
+    reader = spawn(stream.next, None)
+    sleep(0.1)
+    print(set(os.listdir("/dev/fd")) - before)
+    stream.close()
+    ends = [end for _ in range(20) for end in socket.socketpair()]
+    receivers = [spawn(end.recv, 1) for end in ends]
+    reader.get()
+    [end.send(b"!") for end in ends]
+    print(set(it.get() for it in receivers))
+    """
+    assert program(source, agent.control).communicate(timeout=LONG)[0] == "set()\n{b'!'}\n"
+
+
 @each_loop
 def test_canceled_reader_does_not_hold_up_another(node, run, monkeypatch):
     async def main():

@@ -3,7 +3,9 @@
 A *source* has `take`, which never blocks, `fileno` and `close`. Threads wait for it with
 `select.poll`, which releases the GIL, is interrupted by signals, has no limit on descriptors, and
 is replaced by gevent. A source that Python itself fills has a cheaper `wait` instead. A stream
-can be closed during a wait, so each waiter polls its own `duplicate` of the descriptor.
+can be closed during a wait, so a thread holds on to its `descriptor`. A coroutine polls a `duplicate`,
+because a loop allows only one reader for each number. Threads don't, because gevent registers all of
+its sockets again after a duplicate is closed.
 
 An operation that waits is written once, as a generator of `Steps`. It yields a source or a native
 task to get its only item, or a number of seconds to sleep. `run` and `run_async` do the waiting.
@@ -332,11 +334,8 @@ def poll_readable(descriptor: int, timeout: float) -> None:
 
 
 def _poll(source: Any, timeout: float) -> None:
-    with _duplicate(source) as descriptor:
-        if descriptor is None:
-            time.sleep(min(timeout, BLIND_STEP))
-        else:
-            poll_readable(descriptor, timeout)
+    descriptor = source.descriptor()
+    poll_readable(descriptor.fileno(), timeout)
 
 
 @contextlib.contextmanager
