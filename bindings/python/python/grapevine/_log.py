@@ -14,8 +14,8 @@ from ._waiting import STEP, poll_readable, start_thread
 
 LEVELS = {"ERROR": logging.ERROR, "WARN": logging.WARNING, "INFO": logging.INFO, "TRACE": 5}
 # How many seconds a shutdown waits for our other threads to log, and how often it checks. It can't
-# wait forever, because a signal handler may have interrupted the application inside `logging`.
-PATIENCE = 10.0
+# wait long, because it may be on an event loop, or in a signal handler that interrupted `logging`.
+PATIENCE = 1.0
 FLUSH_STEP = 0.02
 # More than the library queues, so that a flush gets everything but still ends.
 MAX_BATCH = 2048

@@ -709,6 +709,8 @@ def _warn_of_streams() -> None:
 
 
 def _in_child() -> None:
+    global _has_warned_of_streams
+    _has_warned_of_streams = False
     for node in list(_open):
         node._opened.clear()
         if not isinstance(node._member, _agent.Agent):
