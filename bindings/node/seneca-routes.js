@@ -56,10 +56,6 @@ class Routes {
     return this.#offered.has(pattern) && !this.#pinned.has(pattern)
   }
 
-  isPinned(msg) {
-    return this.#pins.some((pin) => pin.matches(msg))
-  }
-
   /** The other member's pattern that gets a message, if it is more specific than `local`. */
   remoteFor(msg, local, ignored = []) {
     const best = this.#offeredIndex.matching(msg).find((pattern) => !ignored.includes(pattern))

@@ -154,6 +154,7 @@ class Member {
   async #close() {
     // Seneca starts the messages that it has just been given in the next turn of the event loop.
     await nextTurn()
+    this.#held.wakeAll()
     await this.#calls.drain(this.#agent, this.#link, {
       isShared: Boolean(this.#control),
       hasHeldWork: this.#options?.model === 'observe' || this.#heldCount > 0,
@@ -545,9 +546,9 @@ class Member {
     if (staysLocal(seneca, msg)) return reply(null, nothing)
     const passOn = async () => {
       const find = () => this.#routes.priorFor(last, msg, options)
-      // An unpinned hook is probably there for an action whose provider may still be starting.
-      const expectsPrior = !meta.fatal && !this.#routes.isPinned(msg) && !this.#calls.isDraining
-      const isMissing = () => expectsPrior && this.#awaitsOffers && !find().prior
+      // A client's hook is probably there for an action whose provider may still be starting.
+      const expectsPrior = !meta.fatal && this.#pins.length === 0
+      const isMissing = () => expectsPrior && this.#awaitsOffers && !this.#closing && !find().prior
       const mustWait = () => this.#awaitsCluster || isMissing()
       if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: true })
       const { prior, skip } = find()
