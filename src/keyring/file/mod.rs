@@ -81,8 +81,8 @@ impl KeyFile {
 
     /// Saves `keyring`, replacing the file atomically. Comments in the old file are not preserved.
     ///
-    /// Only the owner has access to the new file. If the path is a symbolic link, its target is
-    /// replaced.
+    /// A valid file keeps its owner, group and mode if this user may set them. Otherwise only this
+    /// user has access. If the path is a symbolic link, its target is replaced.
     ///
     /// # Errors
     /// Returns [`Error::KeyFile`] if the file can't be written, in which case it is left unchanged.
@@ -138,6 +138,9 @@ impl KeyFile {
         name.push(format!(".{:016x}", sync::unpredictable()));
         let temporary = path.with_file_name(name);
         let file = write_new(&temporary, keyring).map_err(cannot)?;
+        // Without the right to do this, the file stays private to this user.
+        #[cfg(unix)]
+        let _ = copy_access(&path, &file);
         if let Err(error) = fs::rename(&temporary, &path) {
             let _ = fs::remove_file(&temporary);
             return Err(cannot(error));
@@ -246,6 +249,16 @@ fn check(metadata: &Metadata) -> Result<(), String> {
         ));
     }
     Ok(())
+}
+
+/// Keeps a valid key file readable for the other nodes that use it.
+#[cfg(unix)]
+fn copy_access(old: &Path, new: &File) -> io::Result<()> {
+    use std::os::unix::fs::{MetadataExt, fchown};
+    let old = fs::metadata(old)?;
+    check(&old).map_err(io::Error::other)?;
+    fchown(new, Some(old.uid()), Some(old.gid()))?;
+    new.set_permissions(old.permissions())
 }
 
 /// Creates a file that only its owner can access, and removes it if the write fails.

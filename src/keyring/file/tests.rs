@@ -117,6 +117,22 @@ fn files_that_other_users_can_access_are_rejected() {
 }
 
 #[test]
+#[cfg(unix)]
+fn saving_keeps_the_group_and_the_mode() {
+    let folder = TempDir::new().unwrap();
+    let file = file_in(&folder);
+    file.create(&Keyring::new(key())).unwrap();
+    let access = || fs::metadata(file.path()).map(|it| (it.gid(), it.mode())).unwrap();
+    // Only root may share the file with a group.
+    let is_shared = std::os::unix::fs::chown(file.path(), Some(0), Some(1)).is_ok();
+    let mode = if is_shared { 0o640 } else { 0o400 };
+    fs::set_permissions(file.path(), fs::Permissions::from_mode(mode)).unwrap();
+    let before = access();
+    file.save(&Keyring::new(key())).unwrap();
+    assert_eq!(access(), before);
+}
+
+#[test]
 fn invalid_files_are_rejected() {
     let folder = TempDir::new().unwrap();
     let file = file_in(&folder);
