@@ -78,7 +78,7 @@ fn nginx_loses_no_request_and_reloads_only_for_real_changes() {
     // A reload for one of the restarts would come before the reload for this change.
     added.announcer.signal(Signal::KILL);
     until("one backend is left", || {
-        lines(upstream.as_ref()) == [format!("server {};", first.address)]
+        lines(upstream.as_ref()) == [format!("server {} max_fails=0;", first.address)]
     });
     load.reaches(&["first"]);
     nginx.reloads(5);
