@@ -136,7 +136,8 @@ impl fmt::Display for Refusal {
                  nodes"
             }
             Refusal::MemoryFull => {
-                "the maps of all peers together exceed `limits.total_bytes`; raise it on this node"
+                "the maps of all peers together exceed `limits.total_bytes`, counting the \
+                 tombstones of recently deleted or expired keys; raise it on this node"
             }
             Refusal::UnvalidatedAddress => {
                 "the sender's address has not been validated yet, so it was asked to retry"

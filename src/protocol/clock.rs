@@ -68,6 +68,28 @@ impl AwakeClock {
     }
 }
 
+/// Adds up short pauses, which only matter if there are many.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Starvation {
+    window_ends: Instant,
+    lost: Duration,
+}
+
+impl Starvation {
+    const WINDOW: Duration = Duration::from_secs(60);
+    pub(super) const LIMIT: Duration = Duration::from_secs(5);
+
+    /// Counts a pause. Returns true when the pauses of this window reach the limit.
+    pub(super) fn add(&mut self, now: Instant, pause: Duration) -> bool {
+        if now >= self.window_ends {
+            *self = Starvation { window_ends: now + Self::WINDOW, lost: Duration::ZERO };
+        }
+        let was_below = self.lost < Self::LIMIT;
+        self.lost += pause;
+        was_below && self.lost >= Self::LIMIT
+    }
+}
+
 /// A rate limiter that allows a short burst, then one action per period (the generic cell rate
 /// algorithm).
 #[derive(Clone, Copy, Debug, Default)]

@@ -166,10 +166,12 @@ impl Timing {
                 if is_late || is_slow {
                     let level =
                         if is_late && timeout >= BACKLOG { Level::Warn } else { Level::Debug };
+                    // An inbox stops waiting for its application at the deadline.
+                    let took = if is_late { "took at least" } else { "took" };
                     log_limited!(
                         level,
                         pattern,
-                        "the handler for {pattern} took {ran:.1?}, after the call had spent \
+                        "the handler for {pattern} {took} {ran:.1?}, after the call had spent \
                          {waited:.1?} in the queue (it had {timeout:.1?})"
                     );
                 }

@@ -27,6 +27,7 @@ pub(crate) enum Symptom {
     TooManyDeletions,
     /// The refusal itself has a warning, but that only names the sender.
     SkippedEntries,
+    SkippedValue,
     Overloaded,
     PublishWait,
     PublishStall,

@@ -28,7 +28,7 @@ use crate::error::Error;
 use crate::instant::{AwakeInstant, Instant};
 use crate::member::{Name, PeerAddr};
 use crate::protocol::admission::{Admission, Admitted};
-use crate::protocol::clock::{AwakeClock, Limiter};
+use crate::protocol::clock::{AwakeClock, Limiter, Starvation};
 use crate::protocol::context::output::Output;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::detector::failure_notices::FailureNotices;
@@ -67,6 +67,7 @@ pub struct Core {
     cx: Context,
     clock: AwakeClock,
     pause_logs: Limiter,
+    starvation: Starvation,
     admission: Admission,
     joiner: Joiner,
     refutation: Refutation,
@@ -118,6 +119,7 @@ impl Core {
         cx.epoch_ms = unix_ms.saturating_sub(now.as_micros() / 1_000);
         let mut core = Core {
             clock: AwakeClock::new(now),
+            starvation: Starvation::default(),
             pause_logs: Limiter::default(),
             admission: Admission::default(),
             joiner: Joiner::new(&mut cx),
@@ -668,6 +670,15 @@ impl Core {
             self.cx.stats.pauses += 1;
             if pause >= AwakeClock::LONG_PAUSE {
                 self.resume(pause);
+            } else if self.starvation.add(now, pause) {
+                log_at!(
+                    self.cx.out,
+                    Warn,
+                    Detector,
+                    "timers were late by {:?} in all within a minute, so peers may report this \
+                     node as failed; give it more CPU time",
+                    Starvation::LIMIT
+                );
             } else if self.pause_logs.allows(now, PAUSE_LOG_PERIOD, 1) {
                 debug!(
                     self.cx,

@@ -81,7 +81,7 @@ impl Core {
                  keep them when all members stop"
             } else {
                 "no member has taken over the shared keys from this node, which has no `data_dir`; \
-                 members that have one, or that are still running, keep their own copies"
+                 other members' copies may lack the latest writes, which are then lost"
             };
             log_at!(out, Warn, Storage, "{text}");
         }

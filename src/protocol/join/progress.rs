@@ -472,8 +472,8 @@ impl Join {
             let maps = cx.members.pending().count().max(1);
             parts.push(format!("still waiting for keys from {maps} of the members"));
         } else if !cx.members.alive().is_empty() && self.live_seeds(&cx.members).next().is_some() {
-            let advice = "the seed's own log says why it isn't ready: it may be waiting for a \
-                          second seed, or may not be among its own seeds";
+            let advice = "the seed isn't ready either: it may be waiting for a second seed, or may \
+                          not be among its own seeds, so give every member the same list";
             parts.push(format!("no established member has confirmed the member list ({advice})"));
         } else if self.seeds.iter().any(Seed::has_silent_address) {
             let causes = "no node is running there, UDP is blocked, or the encryption keys differ";

@@ -219,6 +219,7 @@ pub(crate) fn apply(
     let mut refused = Vec::new();
     let mut keys = std::mem::take(&mut cx.key_cache);
     let mut urgency = if delta.is_rare { Urgency::Rare } else { Urgency::Routine };
+    let mut oversized = None;
     let entries = part.entries.clone().flatten().map(|entry| {
         if urgency == Urgency::Routine
             && entry.version > held.max_version
@@ -226,7 +227,11 @@ pub(crate) fn apply(
         {
             urgency = Urgency::Awaited;
         }
-        entry.to_entry(age, &mut keys)
+        let entry = entry.to_entry(age, &mut keys);
+        if entry.content.size() > limits.largest_value_of(&entry.key) {
+            oversized = Some((entry.key.clone(), entry.content.size()));
+        }
+        entry
     });
     let has_joined = cx.has_joined();
     let mut applied = Applied::Nothing;
@@ -240,6 +245,17 @@ pub(crate) fn apply(
         }
     });
     cx.key_cache = keys;
+    if let Some((key, bytes)) = oversized.filter(|_| !refused.is_empty()) {
+        symptom!(
+            cx,
+            Symptom::SkippedValue,
+            "reads here miss {:?} of {}, because its value is {bytes} bytes long \
+             (`limits.value_bytes` is {})",
+            &*key,
+            cx.members.label(owner),
+            limits.value_bytes
+        );
+    }
     if let Some(reason) = refused.first() {
         symptom!(
             cx,

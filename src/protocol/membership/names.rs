@@ -47,12 +47,13 @@ impl NameConflicts {
         let has_name = is_named && cx.members.name(peer) == name;
         if has_name && self.events.allows_once_a_minute(cx.now) {
             cx.stats.name_conflicts += 1;
+            let hidden = if cx.members.is_duplicate(cx.me()) { "this node" } else { "that member" };
             log_at!(
                 cx.out,
                 Warn,
                 Membership,
-                "{peer} has the same name as this node ({name}); applications only see whichever \
-                 had it first, so give one of them a different `name`"
+                "{peer} has the same name as this node ({name}); {hidden} came later and is \
+                 hidden from applications, so give one of them a different `name`"
             );
             cx.out.events.push(Event::NameConflict { peer, name });
         }

@@ -241,6 +241,17 @@ impl Attempt {
 
     /// Logs how a call has ended, unless the error is the application's own.
     pub(super) fn log_error(&self, fields: &Fields<'_>, error: &ActError) {
+        if let ActError::NotFound { .. } = error
+            && let Some(lost) = self.runtime.directory.lost(fields)
+        {
+            let pattern = lost.to_string();
+            log_limited!(
+                Level::Warn,
+                lost,
+                "a call found no action, because {pattern:?} has lost its last provider"
+            );
+            return;
+        }
         let level = match error {
             ActError::Failed(_) | ActError::InvalidMessage(_) | ActError::InvalidResult(_) => {
                 return;

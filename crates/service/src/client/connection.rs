@@ -270,9 +270,8 @@ impl Connection {
             // Usually this means that the call timed out.
             let problem = format_args!(
                 "a result of {} bytes came after its call had ended; the handler or the link is \
-                 slow, or the timeout is too short (`service.timeout` is {:?})",
-                response.outcome.map_or(0, str::len),
-                self.common.config.timeout
+                 slow, or the call's timeout is too short",
+                response.outcome.map_or(0, str::len)
             );
             self.common.counters.refuse("late_response", Some(addr), &problem);
             return;

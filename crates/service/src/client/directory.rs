@@ -1,6 +1,6 @@
 //! Tracks the actions that other nodes publish in their maps, until those nodes fail or leave.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -32,6 +32,8 @@ pub(crate) const EXTENSION: &str = "service";
 pub(crate) const KEY: &str = "grapevine/service";
 /// The number of patterns that one node can publish.
 pub(crate) const PATTERNS: usize = 1_024;
+/// How many patterns without a provider are remembered for the log.
+const MAX_LOST: usize = 256;
 
 /// The value stored under [`KEY`].
 #[derive(Serialize, Deserialize)]
@@ -132,6 +134,8 @@ struct State {
     version: u64,
     matcher: Matcher<Offers>,
     known: BTreeMap<Source, Known>,
+    /// The latest patterns to lose their last provider, which explain why calls fail.
+    lost: VecDeque<Pattern>,
     rng: Rng,
 }
 
@@ -217,6 +221,17 @@ impl State {
         self.known.insert(source, known);
     }
 
+    fn without_provider(&mut self, patterns: &[Pattern]) -> Vec<Pattern> {
+        patterns.iter().filter(|it| self.matcher.get_mut(it).is_none()).cloned().collect()
+    }
+
+    /// Remembers which of a provider's former patterns nobody offers now.
+    fn note_lost(&mut self, former: &[Pattern]) {
+        let lost = self.without_provider(former);
+        self.lost.extend(lost);
+        self.lost.drain(..self.lost.len().saturating_sub(MAX_LOST));
+    }
+
     fn remove(&mut self, source: &Source) -> Option<Known> {
         let known = self.known.remove(source)?;
         for pattern in &known.info.patterns {
@@ -252,6 +267,7 @@ impl Directory {
             version: 0,
             matcher: Matcher::new(),
             known: BTreeMap::new(),
+            lost: VecDeque::new(),
             rng: Rng::with_seed(sync::unpredictable()),
         };
         let directory = Directory {
@@ -374,7 +390,9 @@ impl Directory {
                 }
             };
         let info = ServiceInfo { peer: Some(peer), name: Some(name), addr, patterns };
+        let new = state.without_provider(&info.patterns);
         let before = state.remove(&source);
+        let former = before.as_ref().map(|known| known.info.patterns.clone()).unwrap_or_default();
         let event = match &before {
             None => Some(ServiceEvent::Offered(info.clone())),
             Some(known) if known.info == info => None,
@@ -394,14 +412,26 @@ impl Directory {
         };
         provider.reset_backoff();
         state.insert(source, Known { info, vacant, provider, generation, value: Some(value) });
+        state.lost.retain(|pattern| new.binary_search(pattern).is_err());
+        state.note_lost(&former);
         if let Some(event) = event {
             self.publish(&event);
         }
         self.wake_waiters(state);
+        if let Some(first) = new.first() {
+            log_limited!(
+                Level::Info,
+                first,
+                "{} now offers {}",
+                member.name,
+                pattern::listed(&new)
+            );
+        }
     }
 
     fn withdraw(&self, mut state: MutexGuard<'_, State>, source: &Source, reason: Retired) {
         let Some(known) = state.remove(source) else { return };
+        state.note_lost(&known.info.patterns);
         self.publish(&ServiceEvent::Withdrawn(known.info.clone()));
         self.wake_waiters(state);
         log_limited!(
@@ -455,6 +485,11 @@ impl Directory {
     /// Returns the patterns that accept a message, the most specific first.
     pub(crate) fn matching(&self, message: &impl Compared) -> Vec<(Pattern, Offers)> {
         self.state.lock().matcher.matching(message).into_iter().cloned().collect()
+    }
+
+    /// Returns a pattern for this message that has lost its last provider.
+    pub(crate) fn lost(&self, message: &impl Compared) -> Option<Pattern> {
+        self.state.lock().lost.iter().rev().find(|pattern| pattern.accepts(message)).cloned()
     }
 
     /// Returns every provider that has an action for a message.

@@ -50,6 +50,48 @@ fn restart_that_comes_before_the_failure_is_logged() {
 }
 
 #[test]
+fn many_short_pauses_cause_one_warning() {
+    let (sim, nodes) = recorded_cluster(3);
+    for _ in 0..50 {
+        sim.pause(nodes[2].addr());
+        sim.run_for(ms(700));
+        sim.resume(nodes[2].addr());
+        sim.run_for(ms(10));
+    }
+    assert_eq!(count(&sim, &["WARN", "more CPU time"]), 1);
+}
+
+#[test]
+fn name_conflict_says_who_is_hidden() {
+    let (sim, _nodes) = recorded_cluster(3);
+    let _twin = sim.start(member("m2", 3)).unwrap();
+    sim.run_for(secs(20));
+    assert_says(&sim, &[&format!("{} has the same name", addr(2)), "this node came later"]);
+    assert_says(&sim, &[&format!("{} has the same name", addr(3)), "that member came later"]);
+}
+
+#[test]
+fn value_that_is_too_large_for_a_reader_is_named() {
+    let (sim, nodes) = recorded_cluster(2);
+    let mut limits = grapevine::Limits::default();
+    limits.value_bytes = 2_000;
+    let _reader = sim.start(member("m2", 2).limits(limits)).unwrap();
+    sim.run_for(secs(5));
+    nodes[1].set("report", &"x".repeat(5_000)).unwrap();
+    sim.run_for(secs(5));
+    assert_says(&sim, &["WARN", "\"report\" of m1", "5003 bytes"]);
+}
+
+#[test]
+fn members_that_list_only_each_other_are_told_the_remedy() {
+    let (sim, _others) = recorded_cluster(2);
+    let start = |(own, seed)| sim.start(Node::builder().bind(addr(own)).seed(addr(seed))).unwrap();
+    let _pair = [(5, 6), (6, 5)].map(start);
+    sim.run_for(secs(20));
+    assert_says(&sim, &["WARN", "give every member the same list"]);
+}
+
+#[test]
 fn refutation_is_logged() {
     let (sim, nodes) = recorded_cluster(3);
     sim.pause(nodes[2].addr());

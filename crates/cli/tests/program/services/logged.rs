@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{calling, failure, listen, result, serving};
-use crate::harness::until;
+use crate::harness::{Agent, until};
 
 #[test]
 fn caller_warns_of_a_silent_provider_and_shows_no_value() {
@@ -47,4 +47,16 @@ fn provider_warns_of_a_missing_command_and_of_a_late_handler() {
     server.logs("cannot find or run the command for cmd:missing");
     talk.ask(json!({"do": "act", "message": "cmd:late", "timeout_ms": 500}));
     server.logs("for cmd:late");
+}
+
+#[test]
+fn new_pattern_and_the_loss_of_its_last_provider_are_logged() {
+    let server = serving(&["cmd:echo=cat"], &[]);
+    let caller = Agent::join(&server, &["--log", "info"]);
+    caller.logs(r#"now offers ["cmd:echo"]"#);
+    server.terminate();
+    until("the caller warns", || {
+        failure(&mut caller.connect(), "cmd:echo");
+        caller.process.errors().contains(r#""cmd:echo" has lost its last provider"#)
+    });
 }
