@@ -3,7 +3,7 @@
 //! Each setting in the file is turned into an option, unless the command line or the environment
 //! already sets it. That way, the file shares their names, syntax and error messages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::path::Path;
@@ -57,6 +57,8 @@ pub struct Configuration {
     file: File,
     /// The values of each option at startup.
     values: BTreeMap<String, Vec<OsString>>,
+    /// The keys whose edits the last reload has skipped, because a client announced them.
+    skipped: BTreeSet<String>,
 }
 
 /// The settings from the file that are in effect.
@@ -116,7 +118,7 @@ impl Configuration {
         let settings = args.settings.settings().map_err(|error| file.locate(error.into()))?;
         let raw = |id: &str| matches.get_raw(id).into_iter().flatten().map(Into::into).collect();
         let values = options().into_iter().map(|id| (id.clone(), raw(&id))).collect();
-        Ok(Configuration { args, settings, file, values })
+        Ok(Configuration { args, settings, file, values, skipped: BTreeSet::new() })
     }
 
     /// Logs which of the agent's own options differ from the defaults.
@@ -159,7 +161,13 @@ impl Configuration {
         // An application may have replaced a configured value, which must not come back.
         let is_changed = |key: &&str| old_keys.get(key) != keys.get(key);
         let changed = self.file.keys().chain(new.file.keys()).filter(is_changed);
-        own_keys.configure(changed.map(|key| (key, keys.get(key).copied().cloned())).collect())?;
+        let edited: BTreeSet<&str> =
+            changed.chain(self.skipped.iter().map(String::as_str)).collect();
+        let (skipped, applied): (Vec<&str>, _) =
+            edited.iter().partition(|key| own_keys.is_announced(key));
+        let changes = applied.into_iter().map(|key| (key, keys.get(key).copied().cloned()));
+        own_keys.configure(changes.collect())?;
+        self.skipped = skipped.into_iter().map(str::to_owned).collect();
         for key in new.file.keys().filter(|key| own_keys.is_announced(key)) {
             log::warn!("ignoring `{key}` in {}, because a client announces it", new.file.path);
         }

@@ -127,9 +127,8 @@ impl OwnKeys {
         Ok((written, self.record(Some(client), keys)))
     }
 
-    /// Sets and deletes keys from the configuration file, except for those that are announced.
-    pub fn configure(&mut self, mut changes: Vec<(&str, Option<Value>)>) -> Result<(), Error> {
-        changes.retain(|(key, _)| !self.is_announced(key));
+    /// Sets and deletes keys from the configuration file.
+    pub fn configure(&mut self, changes: Vec<(&str, Option<Value>)>) -> Result<(), Error> {
         let keys: Vec<_> = changes.iter().map(|(key, _)| (*key, Kind::Final)).collect();
         self.node.set_many(changes)?;
         self.record(None, &keys);

@@ -120,6 +120,11 @@ fn reload_leaves_announced_keys_alone() {
     assert_eq!(value(&mut talk, "changed"), "announced");
     assert_eq!(value(&mut talk, "dropped"), "announced");
     assert_eq!(value(&mut talk, "new"), 2);
+
+    // The next reload catches up.
+    talk.done(json!({"do": "delete", "key": "changed"}));
+    agent.process.signal(Signal::HUP);
+    agent.reads(&agent.peer, "changed", &json!(2));
 }
 
 #[test]
