@@ -49,7 +49,7 @@ fn every_rule_and_test_in_the_rows_exists() {
 fn limits_list_exactly_the_excuses_of_the_random_runs() {
     let page = read("docs/reference/GUARANTEES.md");
     let section = page.split("\n#").find(|it| it.starts_with("## Known exceptions")).unwrap();
-    let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+    let rows = section.lines().filter_map(|line| line.strip_suffix(" --> |")?.rsplit(' ').next());
     let excuses: Vec<String> = Excuse::VARIANTS.iter().map(|it| format!("{it:?}")).collect();
     assert_eq!(rows.collect::<Vec<_>>(), excuses);
 }
