@@ -26,7 +26,8 @@
 //! without one you won't hear of a duplicate name, an unprotected port or a node that is cut off.
 //!
 //! # 2. Set a value
-//! A node writes only to its own map. Values can be of any serde type.
+//! A node writes only to its own map. Most serde types work as values, but a write fails if other
+//! languages couldn't read it back, as with NaN or a map whose keys are tuples.
 //! ```
 //! # let node = grapevine::Node::builder().start()?;
 //! node.set("service/web", "10.0.0.7:80")?;

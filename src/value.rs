@@ -1,4 +1,4 @@
-//! Values: any serde type, encoded as MessagePack.
+//! Values: serde data, encoded as MessagePack.
 
 use std::any::type_name;
 use std::borrow::Cow;

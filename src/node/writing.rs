@@ -13,7 +13,7 @@ impl Node {
     /// This returns immediately, and the change spreads to the other members in the background.
     /// Nothing is sent if the key already has this value and no TTL.
     ///
-    /// `value` is a reference to anything that implements `Serialize`, or a [`Value`].
+    /// `value` is a reference to a type that implements `Serialize`, or a [`Value`].
     ///
     /// ```
     /// let node = grapevine::Node::builder().start()?;
