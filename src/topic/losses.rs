@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
-use crate::protocol::context::departures::RETENTION;
+use crate::protocol::context::departures::{RETENTION, is_refuted};
 use crate::protocol::context::symptoms::Symptom;
 use crate::protocol::layer::Maps;
-use crate::protocol::layer::departure_gossip::is_refuted;
 use crate::protocol::wire::Departure;
 
 /// How long to wait for a departed member's next message, or for word that it left gracefully.

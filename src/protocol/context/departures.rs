@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::clock::Limiter;
-use crate::protocol::state::{Peer, TRANSIENT_TTL};
+use crate::protocol::state::{Map, Members, Peer, TRANSIENT_TTL};
 use crate::protocol::wire::Departure;
 use crate::value::{COUNT_KEY, MESSAGE_PREFIX};
 
@@ -238,6 +238,20 @@ impl KnownDeparture {
     }
 }
 
+/// Describes this node's own leave.
+pub(crate) fn own_leave(now: Instant, members: &Members) -> Departure {
+    let own = members.own();
+    describe_map(now, members.me(), own.progress().generation, own.map(), MemberState::Left)
+}
+
+/// Whether a member that is said to have failed is alive, as far as this node knows.
+pub(crate) fn is_refuted(members: &Members, departure: &Departure) -> bool {
+    let Departure { peer, generation, has_left, .. } = *departure;
+    let is_current = members.record(peer).is_some_and(|it| it.progress.generation == generation);
+    let is_alive = peer == members.me() || members.is_alive(peer);
+    !has_left && is_current && is_alive
+}
+
 /// Reports are never mixed, because the age of a failure would make the last message of a member
 /// that has left look recent.
 fn adds_to(new: &Departure, known: &Departure) -> bool {
@@ -245,8 +259,17 @@ fn adds_to(new: &Departure, known: &Departure) -> bool {
 }
 
 fn describe(now: Instant, peer: PeerAddr, member: &Peer, state: MemberState) -> Departure {
+    describe_map(now, peer, member.generation(), member.map(), state)
+}
+
+fn describe_map(
+    now: Instant,
+    peer: PeerAddr,
+    generation: u64,
+    map: &Map,
+    state: MemberState,
+) -> Departure {
     let has_left = state == MemberState::Left;
-    let map = member.map();
     // Entries with version 0 are left over from an earlier generation.
     let count = map.get(COUNT_KEY).filter(|entry| entry.version > 0 && entry.deadline > Some(now));
     let version = match count {
@@ -261,7 +284,7 @@ fn describe(now: Instant, peer: PeerAddr, member: &Peer, state: MemberState) -> 
         Some(ttl) if has_left => COUNT_TTL.saturating_sub(ttl),
         _ => Duration::ZERO,
     };
-    Departure { peer, generation: member.generation(), has_left, version, age }
+    Departure { peer, generation, has_left, version, age }
 }
 
 /// Stands in for departures that can't be passed on any more. It looks like the crash of a

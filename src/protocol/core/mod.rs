@@ -36,7 +36,6 @@ use crate::protocol::detector::ping::Pings;
 use crate::protocol::detector::{Isolation, Observers, RttCheck, Suspicions};
 use crate::protocol::join::{Answer, Joiner};
 use crate::protocol::layer::Layers;
-use crate::protocol::layer::departure_gossip;
 use crate::protocol::logging::{debug, log_at};
 use crate::protocol::membership::hearsay::{self, SentAs};
 use crate::protocol::membership::{self, NameConflicts, Refutation};
@@ -45,6 +44,7 @@ use crate::protocol::path::{ReplyBudget, Sender, Tokens};
 use crate::protocol::phase::Phase;
 use crate::protocol::replication::anti_entropy::{self, AntiEntropy};
 use crate::protocol::replication::broadcast::{Broadcast, Lag};
+use crate::protocol::replication::departure_gossip;
 use crate::protocol::replication::serve::Server;
 use crate::protocol::replication::shared::{self, Receipts, Repair};
 use crate::protocol::replication::transfer::Transfers;
@@ -440,8 +440,9 @@ impl Core {
                 self.rtt_check.handle_ping(cx, sender.peer, *ping);
                 self.broadcast.handle_ping(cx, sender, *ping);
             }
-            // After a pause, their ages are wrong. They will be sent again.
-            Message::Departures(_) if self.clock.is_resuming() => {}
+            Message::Departures(message) if self.clock.is_resuming() => {
+                departure_gossip::handle_after_pause(cx, sender, message);
+            }
             Message::Departures(message) => departure_gossip::handle(cx, sender, message),
             Message::Rumor(rumor) => self.route_rumor(sender, rumor),
             Message::Records(message) => {

@@ -4,8 +4,6 @@
 //! because the core runs it at the end of each step. A node has a layer only once the application
 //! has asked for it, so other applications don't even link its code.
 
-pub(crate) mod departure_gossip;
-
 use std::any::Any;
 use std::fmt::{self, Debug};
 use std::time::Duration;
@@ -18,6 +16,7 @@ use crate::protocol::context::Context;
 use crate::protocol::context::departures::Departures;
 use crate::protocol::context::symptoms::Symptom;
 use crate::protocol::membership::maps;
+use crate::protocol::replication::departure_gossip;
 use crate::protocol::state::{Entry, Map, Members};
 use crate::protocol::wire::Departure;
 use crate::stats::{Refusal, Stats};

@@ -6,6 +6,7 @@ use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
 use crate::protocol::path::Sender;
 use crate::protocol::replication::broadcast::ids::RumorIds;
+use crate::protocol::replication::departure_gossip;
 use crate::protocol::state::Members;
 use crate::protocol::wire::{Message, Rumor, put_record};
 
@@ -62,6 +63,7 @@ impl Leave {
         let mut records = Vec::new();
         put_record(&mut records, &cx.members.own_record(), cx.generation());
         for receiver in receivers {
+            departure_gossip::announce_leave(cx, receiver);
             let rumor = Rumor { id: ids.next(), records: &records, ..Rumor::default() };
             if let Err(index) = self.unacked.binary_search(&rumor.id) {
                 self.unacked.insert(index, rumor.id);

@@ -1,6 +1,6 @@
 //! Messages arrive once and in order, or the subscriber is told that it may have missed some.
 
-use grapevine::sim::{Faults, Scope};
+use grapevine::sim::{Faults, Link, Scope};
 use grapevine::{Config, Delivery, Error, Limits, Subscription, Topic};
 use grapevine_testkit::{ms, sized, unchecked_sim, with};
 
@@ -111,6 +111,42 @@ fn publisher_that_leaves_does_not_wait_for_its_next_batch() {
         sim.run_for(secs(5));
         let arrived = std::iter::from_fn(|| messages.try_recv().ok());
         assert_eq!(arrived.filter(|it| matches!(it, Delivery::Message(_))).count(), 10);
+    });
+}
+
+#[test]
+fn subscriber_is_told_about_messages_that_a_leave_had_no_time_for() {
+    each_seed(|sim| {
+        let nodes = start_all(sim, 5, builder);
+        limit_bandwidth(sim, &nodes[4], 250_000);
+        let mut reader = Reader::new(&nodes[1]);
+        let mut publisher = Publisher::new(&nodes[4]);
+        publisher.publish(1);
+        sim.run_for(TIMEOUT);
+        for _ in 0..300 {
+            publisher.publish_padded(500);
+        }
+        let _ = nodes[4].leave(secs(1));
+        sim.run_for(TIMEOUT);
+        reader.assert_has_or_was_told(301);
+    });
+}
+
+#[test]
+fn subscriber_that_was_paused_during_a_leave_is_told_about_the_last_messages() {
+    each_seed(|sim| {
+        let nodes = start_all(sim, 2, builder);
+        let mut reader = Reader::new(&nodes[0]);
+        let mut publisher = Publisher::new(&nodes[1]);
+        publisher.publish(1);
+        sim.run_for(secs(3));
+        sim.pause(nodes[0].addr());
+        publisher.publish(3);
+        let _ = nodes[1].leave(secs(2));
+        sim.run_for(secs(2));
+        sim.resume(nodes[0].addr());
+        sim.run_for(TIMEOUT);
+        reader.assert_has_or_was_told(4);
     });
 }
 
@@ -753,6 +789,12 @@ fn one_slow_peer_does_not_hold_back_a_publisher() {
 
 fn topic(node: &Node) -> Topic {
     Topic::new(node, "topic").unwrap()
+}
+
+fn limit_bandwidth(sim: &Sim, node: &Node, bytes_per_second: u64) {
+    let link = Link::UNLIMITED.with_bytes_per_second(bytes_per_second);
+    let link = link.with_delay(ms(30)).with_queue(ms(300));
+    sim.set_links(node.addr(), link, link);
 }
 
 /// Publishes the numbers from 0.
