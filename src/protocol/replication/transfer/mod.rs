@@ -139,6 +139,9 @@ impl Transfers {
             };
             if lacks_values {
                 self.fetch_values(now, owner, source);
+            } else if is_alive {
+                // A message that would have been too late on a busy link may make it now.
+                self.queue(owner);
             }
             if !self.is_fetching(owner, Scope::All) {
                 let is_recent = true;

@@ -787,6 +787,28 @@ fn one_slow_peer_does_not_hold_back_a_publisher() {
     }
 }
 
+/// Together, the messages need the link for a fifth of their retention.
+#[test]
+#[ignore = "slow"]
+fn large_messages_that_looked_too_late_are_fetched_once_the_link_is_idle() {
+    for seed in 1..=sized(10, 50) {
+        let sim = &unchecked_sim(seed);
+        let nodes = start_all(sim, 31, builder);
+        let (subscriber, publishers) = nodes.split_last().unwrap();
+        limit_bandwidth(sim, subscriber, 125_000);
+        let mut reader = Reader::new(subscriber);
+        sim.run_for(secs(23));
+        for publisher in publishers {
+            Publisher::new(publisher).publish_padded(50_000);
+            sim.run_for(ms(200));
+        }
+        sim.run_for(RETENTION);
+        for publisher in publishers {
+            reader.assert_has(publisher, 0..1);
+        }
+    }
+}
+
 fn topic(node: &Node) -> Topic {
     Topic::new(node, "topic").unwrap()
 }
