@@ -475,7 +475,10 @@ impl Core {
                 self.receipts.handle_pull(cx, sender.peer);
                 self.server.handle_pull(cx, sender, pull);
             }
-            Message::Handover(handover) => self.repair.handle_handover(cx, sender, *handover),
+            Message::Handover(handover) => {
+                self.receipts.handle_handover(cx, sender);
+                self.repair.handle_handover(cx, sender, *handover);
+            }
             Message::Receipt(receipt) => self.receipts.handle_receipt(cx, sender, *receipt),
         }
         Ok(())

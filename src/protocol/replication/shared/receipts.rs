@@ -27,8 +27,8 @@ pub(crate) struct Receipts {
     replicated: u64,
     /// The latest change that somebody has waited for.
     awaited: u64,
-    /// The last peer that was known to have the table, as the hash of its generation and its
-    /// address.
+    /// The last peer that was known to have the table, or that has since offered more keys, as the
+    /// hash of its generation and its address.
     holder: Option<Path>,
     /// The peer that got the last handover.
     asked: Option<PeerAddr>,
@@ -76,6 +76,14 @@ impl Receipts {
         self.holder = self.holder.or(Some(*path));
         let is_leaving = self.leaving.is_some();
         cx.send(path, &Message::Receipt(Receipt { since, changes, is_leaving }));
+    }
+
+    /// A peer that asks for a receipt may have keys that the holder lacks, so it takes the holder's
+    /// place. It can't stand in for a holder that is gone, whose keys it may never have had.
+    pub(crate) fn handle_handover(&mut self, cx: &Context, sender: &Sender) {
+        if self.has_running_holder(cx) {
+            self.holder = Some(cx.source(sender));
+        }
     }
 
     /// A heartbeat with this node's sum is as good as a receipt.
@@ -190,14 +198,10 @@ impl Receipts {
         {
             return Err(not_replicated(&cx.members, key));
         }
-        let is_running = |holder: Path| {
-            let peer = PeerAddr::from(holder.to);
-            cx.members.is_alive(peer) && cx.path_to(peer).receiver == holder.receiver
-        };
         let is_unfinished =
             cx.has_joined() && self.is_waiting() && self.has_candidates(&cx.members);
         if is_unfinished
-            && !self.holder.is_some_and(is_running)
+            && !self.has_running_holder(cx)
             && let Some(key) = cx.table.rows().first_key()
         {
             return Err(not_replicated(&cx.members, key));
@@ -218,6 +222,12 @@ impl Receipts {
 
     fn has_unconfirmed_write(&self) -> bool {
         self.written.as_ref().is_some_and(|(change, _)| *change > self.replicated)
+    }
+
+    fn has_running_holder(&self, cx: &Context) -> bool {
+        let Some(holder) = self.holder else { return false };
+        let peer = PeerAddr::from(holder.to);
+        cx.members.is_alive(peer) && cx.path_to(peer).receiver == holder.receiver
     }
 
     fn has_candidates(&self, members: &Members) -> bool {

@@ -1,8 +1,8 @@
 //! A leave without an explicit timeout lasts as long as peers are fetching the node's data.
 
-use grapevine::sim::Faults;
+use grapevine::sim::{Faults, Link};
 use grapevine::{Delivery, Error, Topic};
-use grapevine_testkit::{busy, ms};
+use grapevine_testkit::{busy, ms, sized, unchecked_sim};
 
 use super::*;
 
@@ -85,6 +85,28 @@ fn explicit_timeout_goes_to_the_handover_but_is_never_exceeded() {
     let left = members[1].node.leave(secs(5));
     assert!(matches!(left, Err(Error::NotReplicated { .. })), "{left:?}");
     assert!((ms(4_500)..=secs(5)).contains(&(sim.elapsed() - start)));
+}
+
+/// The writer and its neighbor share a LAN, while the members that stay are on slow links.
+#[test]
+fn leave_fails_if_its_time_runs_out_with_the_last_copy_of_a_peers_writes() {
+    const KEYS: usize = 1_000;
+    let link = Link::UNLIMITED.with_delay(ms(40)).with_bytes_per_second(125_000);
+    for seed in 1..=sized(10, 50) {
+        let sim = &unchecked_sim(seed);
+        let members = cluster(sim, 5);
+        let [staying @ .., writer, neighbor] = &members[..] else { unreachable!() };
+        for member in staying {
+            sim.set_links(member.node.addr(), link, link);
+        }
+        sim.run_for(TIMEOUT + ms(seed * 100));
+        import(writer, KEYS, 1_000).wait_replicated(TIMEOUT).unwrap();
+        let results = [writer, neighbor].map(|member| member.node.leave(secs(5)));
+        let has_warned = results.iter().any(|it| matches!(it, Err(Error::NotReplicated { .. })));
+        if !has_warned {
+            settle(sim, staying, KEYS);
+        }
+    }
 }
 
 #[test]
