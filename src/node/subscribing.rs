@@ -58,8 +58,11 @@ impl Node {
                     state.extend(Some(Event::Ready).filter(|it| is_ready && filter.selects(it)));
                     (true, state)
                 }
-                (Event::PeerAlive { peer, .. }, Some(backend)) => {
-                    (filter.selects(event), state_of(&backend, *peer, &filter))
+                (Event::PeerAlive { peer, name, .. }, Some(backend)) => {
+                    let mut state = state_of(&backend, *peer, &filter);
+                    // Another member may have the address by now. Its own events are yet to come.
+                    state.retain(|update| update.name() == Some(name));
+                    (filter.selects(event), state)
                 }
                 (Event::PeerAlive { .. }, None) => (filter.selects(event), Vec::new()),
                 _ => return (true, Vec::new()),

@@ -25,6 +25,36 @@ fn watch(node: &Node) -> Watch {
 }
 
 #[test]
+fn slow_reader_sees_a_name_leave_its_old_address_before_it_appears_at_a_reused_one() {
+    each_seed(|sim| {
+        let nodes = cluster(sim, 2);
+        let events = nodes[0].subscribe(EventFilter::all().with_current_state());
+        let start = |name, number| {
+            let node = sim.start(member(name, number)).unwrap();
+            sim.run_for(secs(1));
+            node
+        };
+        for old in [start("mover", 2), start("other", 3)] {
+            old.leave(secs(5)).unwrap();
+        }
+        let moved = start("mover", 3);
+
+        let mut address = None;
+        for event in events.try_iter().filter(|event| event.name().is_some_and(|it| *it == "mover"))
+        {
+            match event {
+                Event::PeerAlive { peer, .. } | Event::Update { peer, .. } => {
+                    assert_eq!(*address.get_or_insert(peer), peer);
+                }
+                Event::PeerLeft { .. } | Event::PeerForgotten { .. } => address = None,
+                _ => {}
+            }
+        }
+        assert_eq!(address, Some(moved.addr()));
+    });
+}
+
+#[test]
 fn name_is_reported_gone_when_another_member_takes_its_address() {
     for pause in [ms(0), ms(500), secs(10)] {
         each_seed(|sim| {
