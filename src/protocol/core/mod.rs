@@ -397,8 +397,8 @@ impl Core {
             return Err(Refusal::OwnMessage);
         }
         cx.bursts.received.count(&opened.message, sender.size);
-        let was_isolated = self.isolation.hear(cx, sender.peer);
-        if was_isolated {
+        let has_reconnected = self.isolation.handle_message(cx, sender, &opened.message);
+        if has_reconnected {
             self.observers.probe_again();
             self.suspicions.ask_again();
         }

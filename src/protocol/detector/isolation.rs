@@ -10,7 +10,8 @@ use crate::protocol::context::{Context, Notice};
 use crate::protocol::detector::suspicion::round_with;
 use crate::protocol::logging::{is_on, log_at};
 use crate::protocol::membership;
-use crate::protocol::wire::NO_KEY;
+use crate::protocol::path::Sender;
+use crate::protocol::wire::{Message, NO_KEY};
 
 /// The maximum number of intervals by which dropped datagrams can delay a failure. There has to be
 /// a limit, because the kernel's drop counter includes junk that anyone can send.
@@ -50,8 +51,22 @@ impl Isolation {
         self.other_zone_sender
     }
 
-    /// Records an incoming datagram. Returns whether this node was isolated until now.
-    pub(crate) fn hear(&mut self, cx: &mut Context, sender: PeerAddr) -> bool {
+    /// Records an incoming datagram. Returns whether it has ended an isolation.
+    pub(crate) fn handle_message(
+        &mut self,
+        cx: &mut Context,
+        sender: &Sender,
+        message: &Message<'_>,
+    ) -> bool {
+        // A newcomer starts with a comparison too, but it can't be looking for a failed member.
+        let is_known = cx.members.of_generation(sender.peer, sender.generation).is_some();
+        if self.is_isolated && is_known && is_sent_to_failed_members(message) {
+            return false;
+        }
+        self.hear(cx, sender.peer)
+    }
+
+    fn hear(&mut self, cx: &mut Context, sender: PeerAddr) -> bool {
         self.last_heard = Some(cx.awake);
         self.last_sender = Some(sender);
         if !cx.members.is_in_own_zone(sender) {
@@ -143,5 +158,14 @@ impl Isolation {
         for peer in duplicates.into_iter().chain(holders) {
             membership::report(cx, peer, MemberState::Failed, None);
         }
+    }
+}
+
+/// Peers keep sending these to a member that they can't hear, so they don't show that it is back.
+fn is_sent_to_failed_members(message: &Message<'_>) -> bool {
+    match message {
+        Message::Compare(_) => true,
+        Message::Ping(ping) => ping.failed_ago.is_some(),
+        _ => false,
     }
 }

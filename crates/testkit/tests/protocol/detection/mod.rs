@@ -3,6 +3,7 @@
 mod bursts;
 mod crashes;
 mod failure_notices;
+mod isolation;
 mod networks;
 mod observers;
 mod partitions;
