@@ -59,7 +59,8 @@ impl Run<'_> {
         self.check_verdicts();
         self.check_views();
         self.check_sharing_at_rest()?;
-        self.check_speed()
+        self.check_speed()?;
+        self.check_last_messages()
     }
 
     /// Waits without writes until all nodes are ready and agree, and returns whether they do.

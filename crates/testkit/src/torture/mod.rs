@@ -10,6 +10,7 @@ mod deployment;
 mod disks;
 mod excuse;
 mod finale;
+mod last_messages;
 mod links;
 mod operator;
 mod overload;
