@@ -268,10 +268,10 @@ impl Connection {
                 return;
             }
             // Usually this means that the call timed out.
+            let bytes = response.outcome.map_or(0, str::len);
             let problem = format_args!(
-                "a result of {} bytes came after its call had ended; the handler or the link is \
-                 slow, or the call's timeout is too short",
-                response.outcome.map_or(0, str::len)
+                "a result of {bytes} bytes came after its call had ended; the handler or the link \
+                 is slow, or the call's timeout is too short"
             );
             self.common.counters.refuse("late_response", Some(addr), &problem);
             return;
