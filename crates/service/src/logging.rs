@@ -36,7 +36,7 @@ macro_rules! log_limited {
 
 pub(crate) use log_limited;
 
-/// Allows each subject one warning a minute, and one debug line a second.
+/// Allows each subject one warning or info line a minute, and one debug line a second.
 #[derive(Debug, Default)]
 pub struct LogLimit {
     warnings: Mutex<Recent>,
@@ -59,7 +59,7 @@ impl LogLimit {
     /// repeated warning becomes a debug line, because its figures may differ.
     pub fn admit(&self, target: &str, level: Level, subject: impl Hash) -> Option<(Level, String)> {
         // Never wait, because a forked process may have inherited a lock.
-        if level <= Level::Warn
+        if level <= Level::Info
             && let Some(note) = self.warnings.try_lock()?.admit(&subject, WARNING_PERIOD)
         {
             return Some((level, note));
