@@ -234,6 +234,7 @@ test('two hundred calls at once in both directions, with handlers that call each
   })
   const first = await member({ pin: 'role:a' }, actions('a', 'b'))
   const second = await member({ pin: 'role:b', seeds: [first.addr] }, actions('b', 'a'))
+  await until('they know each other', () => first.act('role:b,cmd:outer,number:0').catch(() => false))
   const calls = Array.from({ length: 200 }, (_, number) => number)
   const all = (from, role) => Promise.all(calls.map((number) => from.act({ role, cmd: 'outer', number })))
   const results = await Promise.all([all(first, 'b'), all(second, 'a')])
@@ -244,6 +245,7 @@ test('two hundred calls at once in both directions, with handlers that call each
 test('calls wait for an overloaded provider', async () => {
   const server = await member({ pin: 'role:api' }, { 'role:api': () => sleep(200).then(() => ({})) })
   const clients = await Promise.all(Array.from({ length: 6 }, () => member({ seeds: [server.addr] })))
+  await Promise.all(clients.map(({ act }) => until('it has joined', () => act('role:api').catch(() => false))))
   await Promise.all(clients.flatMap(({ act }) => Array.from({ length: 100 }, () => act('role:api'))))
 })
 
