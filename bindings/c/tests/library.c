@@ -422,14 +422,15 @@ static void calls_that_timed_out_are_skipped(gv_node *first, gv_node *second) {
     gv_withdraw(calls);
 }
 
-typedef struct {
-    gv_node *node;
-    const char *expected;
-} failing_call;
+static void *call_is_lost(void *node) {
+    CHECK(!gv_act((gv_node *)node, "role:api,cmd:once", 2 * LONG) && fails_with("connection_lost"));
+    return NULL;
+}
 
-static void *call_fails(void *argument) {
-    failing_call *call = (failing_call *)argument;
-    CHECK(!gv_act(call->node, "role:api,cmd:once", LONG) && fails_with(call->expected));
+/* The code depends on whether the refusal or the gossip about the withdrawal arrives first. */
+static void *call_is_not_run(void *node) {
+    CHECK(!gv_act((gv_node *)node, "role:api,cmd:once", LONG) && gv_error_not_run());
+    CHECK(fails_with("withdrawn") || fails_with("act_not_found"));
     return NULL;
 }
 
@@ -437,13 +438,12 @@ static void *call_fails(void *argument) {
 static void only_unread_calls_move_after_a_withdrawal(gv_node *first, gv_node *second) {
     gv_calls *calls = gv_offer(first, "role:api,cmd:once");
     CHECK(calls && gv_wait_for(second, "role:api,cmd:once", LONG) == 1);
-    failing_call read = {second, "connection_lost"}, unread = {second, "withdrawn"};
     pthread_t threads[2];
-    CHECK(pthread_create(&threads[0], NULL, call_fails, &read) == 0);
+    CHECK(pthread_create(&threads[0], NULL, call_is_lost, second) == 0);
     gv_call *call = gv_next_call(calls, LONG);
     CHECK(call);
     gv_free(call);
-    CHECK(pthread_create(&threads[1], NULL, call_fails, &unread) == 0);
+    CHECK(pthread_create(&threads[1], NULL, call_is_not_run, second) == 0);
     struct pollfd ready = {gv_calls_fd(calls), POLLIN, 0};
     CHECK(poll(&ready, 1, LONG) == 1);
     gv_withdraw(calls);
@@ -595,15 +595,14 @@ static void a_closed_node_has_no_next_call(gv_node *second) {
     gv_node *node = start(gv_addr(second));
     gv_calls *calls = gv_offer(node, "role:api,cmd:once");
     CHECK(calls && gv_wait_for(second, "role:api,cmd:once", LONG) == 1);
-    failing_call unanswered = {second, "connection_lost"};
     pthread_t caller, waiting;
-    CHECK(pthread_create(&caller, NULL, call_fails, &unanswered) == 0);
+    CHECK(pthread_create(&caller, NULL, call_is_lost, second) == 0);
     gv_free(gv_next_call(calls, LONG));
     CHECK(pthread_create(&waiting, NULL, wait_for_calls, calls) == 0);
     time_t begun = time(NULL);
     gv_close(node);
     CHECK(pthread_join(waiting, NULL) == 0 && pthread_join(caller, NULL) == 0);
-    CHECK(time(NULL) - begun < 20); /* on its own, the unanswered call would take LONG */
+    CHECK(time(NULL) - begun < 45); /* the drain takes 25 s, and the call would wait for 60 s */
     gv_withdraw(calls);
 }
 

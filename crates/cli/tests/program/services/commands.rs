@@ -353,7 +353,7 @@ fn slow_commands_are_killed_at_the_end() {
     let done = folder.path().join("done");
     let command =
         format!("cmd:slow=touch {}/$$; sleep 20; touch {}", quoted(folder.path()), quoted(&done));
-    let server = serving(&[&command], &["--serve-timeout", "1m"]);
+    let server = serving(&[&command], &["--serve-timeout", "1m", "--leave-timeout", "4s"]);
     let caller = calling(&server, &["cmd:slow"]);
     let (mut talk, mut own) = (caller.connect(), server.connect());
     talk.send(act("cmd:slow").to_string() + "\n");
