@@ -38,7 +38,11 @@ class Account:
         return next(iter(self.all(event)), None)
 
     def inherits_deadline(self):
-        return self.parent is not None and self.call.option != "detached"
+        # Seneca runs its own priors without involving Grapevine, and gives them their own timeout.
+        is_within_seneca = self.call.caller == "seneca" and any(
+            run.worker == "seneca" for run in self.all("started")
+        )
+        return self.parent is not None and self.call.option != "detached" and not is_within_seneca
 
     def deadline(self):
         issued = self.first("issued")
