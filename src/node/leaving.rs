@@ -65,7 +65,7 @@ impl Node {
     /// The node stops, and frees its port, even if this returns an error.
     ///
     /// - [`Error::NotReplicated`] if no other member has confirmed a shared key that this node
-    ///   wrote.
+    ///   wrote, or of which it may have the last copy.
     /// - [`Error::NotSaved`] if the last save of the shared keys failed; see [`Node::stop`].
     /// - [`Error::LeaveUnconfirmed`] if too few peers acknowledged the leave in time.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node had already stopped.

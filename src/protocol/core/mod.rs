@@ -26,7 +26,7 @@ use fastrand::Rng;
 use crate::config::Config;
 use crate::error::Error;
 use crate::instant::{AwakeInstant, Instant};
-use crate::member::{Name, PeerAddr};
+use crate::member::{MemberState, Name, PeerAddr};
 use crate::protocol::admission::{Admission, Admitted};
 use crate::protocol::clock::{AwakeClock, Limiter, Starvation};
 use crate::protocol::context::output::Output;
@@ -475,10 +475,7 @@ impl Core {
                 self.receipts.handle_pull(cx, sender.peer);
                 self.server.handle_pull(cx, sender, pull);
             }
-            Message::Handover(handover) => {
-                self.receipts.handle_handover(cx, sender);
-                self.repair.handle_handover(cx, sender, *handover);
-            }
+            Message::Handover(handover) => self.repair.handle_handover(cx, sender, *handover),
             Message::Receipt(receipt) => self.receipts.handle_receipt(cx, sender, *receipt),
         }
         Ok(())
@@ -619,11 +616,17 @@ impl Core {
                 Notice::StateChanged(peer) => {
                     self.observers.on_state_changed(cx, peer);
                     self.broadcast.on_state_changed(cx, peer);
+                    if let Some(MemberState::Left | MemberState::Failed) = cx.members.state(peer) {
+                        self.receipts.on_peer_gone(cx);
+                    }
                 }
                 Notice::ReportedFailed { peer, generation } => {
                     self.failure_notices.add(peer, generation)
                 }
-                Notice::Restarted(peer) => self.observers.on_restarted(cx, peer),
+                Notice::Restarted(peer) => {
+                    self.observers.on_restarted(cx, peer);
+                    self.receipts.on_peer_gone(cx);
+                }
                 Notice::Suspected(peer) => {
                     self.suspicions.begin(cx, peer, self.observers.relay_rtt(peer))
                 }

@@ -27,9 +27,13 @@ pub(crate) struct Receipts {
     replicated: u64,
     /// The latest change that somebody has waited for.
     awaited: u64,
-    /// The last peer that was known to have the table, or that has since offered more keys, as the
-    /// hash of its generation and its address.
+    /// The last peer that was known to have the table, as the hash of its generation and its
+    /// address.
     holder: Option<Path>,
+    /// The holder has all changes up to this one.
+    held: u64,
+    /// The changes up to this one may have come from a member that is gone.
+    orphaned: u64,
     /// The peer that got the last handover.
     asked: Option<PeerAddr>,
     /// The peers that can't confirm the awaited write because they are leaving, with their
@@ -78,12 +82,9 @@ impl Receipts {
         cx.send(path, &Message::Receipt(Receipt { since, changes, is_leaving }));
     }
 
-    /// A peer that asks for a receipt may have keys that the holder lacks, so it takes the holder's
-    /// place. It can't stand in for a holder that is gone, whose keys it may never have had.
-    pub(crate) fn handle_handover(&mut self, cx: &Context, sender: &Sender) {
-        if self.has_running_holder(cx) {
-            self.holder = Some(cx.source(sender));
-        }
+    /// Notes that a peer has left, failed or restarted, and taken its copy of the table with it.
+    pub(crate) fn on_peer_gone(&mut self, cx: &Context) {
+        self.orphaned = cx.table.changes();
     }
 
     /// A heartbeat with this node's sum is as good as a receipt.
@@ -198,10 +199,15 @@ impl Receipts {
         {
             return Err(not_replicated(&cx.members, key));
         }
+        let is_running = |holder: Path| {
+            let peer = PeerAddr::from(holder.to);
+            cx.members.is_alive(peer) && cx.path_to(peer).receiver == holder.receiver
+        };
         let is_unfinished =
             cx.has_joined() && self.is_waiting() && self.has_candidates(&cx.members);
+        let has_other_copy = self.holder.is_some_and(is_running) && self.held >= self.orphaned;
         if is_unfinished
-            && !self.has_running_holder(cx)
+            && !has_other_copy
             && let Some(key) = cx.table.rows().first_key()
         {
             return Err(not_replicated(&cx.members, key));
@@ -224,12 +230,6 @@ impl Receipts {
         self.written.as_ref().is_some_and(|(change, _)| *change > self.replicated)
     }
 
-    fn has_running_holder(&self, cx: &Context) -> bool {
-        let Some(holder) = self.holder else { return false };
-        let peer = PeerAddr::from(holder.to);
-        cx.members.is_alive(peer) && cx.path_to(peer).receiver == holder.receiver
-    }
-
     fn has_candidates(&self, members: &Members) -> bool {
         self.candidates(members).next().is_some()
     }
@@ -237,6 +237,7 @@ impl Receipts {
     fn confirm(&mut self, cx: &mut Context, sender: &Sender, since: u64, changes: u64) {
         if since == 0 {
             self.holder = Some(cx.path_to(sender.peer));
+            self.held = changes;
         }
         if changes > self.replicated {
             self.replicated = changes;

@@ -101,10 +101,18 @@ fn leave_fails_if_its_time_runs_out_with_the_last_copy_of_a_peers_writes() {
         }
         sim.run_for(TIMEOUT + ms(seed * 100));
         import(writer, KEYS, 1_000).wait_replicated(TIMEOUT).unwrap();
+        // These ask for receipts while they still lack most of the table.
+        for member in staying {
+            let _ = member.shared.set("other", &1).unwrap().wait_replicated(ms(1));
+        }
+        sim.run_for(ms(200));
+        if seed % 2 == 0 {
+            writer.node.stop();
+        }
         let results = [writer, neighbor].map(|member| member.node.leave(secs(5)));
         let has_warned = results.iter().any(|it| matches!(it, Err(Error::NotReplicated { .. })));
         if !has_warned {
-            settle(sim, staying, KEYS);
+            settle(sim, staying, KEYS + 1);
         }
     }
 }
