@@ -11,7 +11,7 @@ use crate::protocol::detector::suspicion::round_with;
 use crate::protocol::logging::{is_on, log_at};
 use crate::protocol::membership;
 use crate::protocol::path::Sender;
-use crate::protocol::wire::{Message, NO_KEY};
+use crate::protocol::wire::{Message, NO_KEY, Part};
 
 /// The maximum number of intervals by which dropped datagrams can delay a failure. There has to be
 /// a limit, because the kernel's drop counter includes junk that anyone can send.
@@ -139,6 +139,8 @@ impl Isolation {
     /// Reports all peers as failed once the deadline has passed. These reports stay local, and each
     /// is undone by the peer's next sign of life.
     pub(crate) fn handle_deadline(&mut self, cx: &mut Context) {
+        // Suspicions are frozen, so nothing else would ever report a live peer.
+        debug_assert!(self.deadline.is_some() || cx.members.alive().is_empty());
         let is_due = self.deadline.is_some_and(|due| due <= cx.awake);
         if !is_due {
             return;
@@ -162,9 +164,12 @@ impl Isolation {
 }
 
 /// Peers keep sending these to a member that they can't hear, so they don't show that it is back.
+/// They carry no records, so they can't revive a peer either.
 fn is_sent_to_failed_members(message: &Message<'_>) -> bool {
     match message {
-        Message::Compare(_) => true,
+        Message::Compare(compare) => {
+            compare.parts(0).flatten().all(|(_, part)| !matches!(part, Part::Records(_)))
+        }
         Message::Ping(ping) => ping.failed_ago.is_some(),
         _ => false,
     }

@@ -1,7 +1,8 @@
 //! What ends an isolation.
 
 use grapevine::{Event, EventFilter};
-use grapevine_testkit::nodes::{MINUTE, cluster, each_seed, is_whole, live_peers};
+use grapevine_testkit::nodes::{MINUTE, cluster, each_seed, is_whole, live_peers, round_trip};
+use grapevine_testkit::{checked_sim, ms, secs};
 
 /// Its peers keep looking for it, and those datagrams still arrive.
 #[test]
@@ -24,4 +25,20 @@ fn member_that_cannot_send_stays_isolated_until_it_can() {
         assert_eq!(changes(), [Event::Reconnected]);
         assert!(is_whole(&nodes));
     });
+}
+
+#[test]
+fn peer_that_is_back_for_only_a_moment_fails_again() {
+    for seed in 1..=50 {
+        let sim = &checked_sim(seed);
+        sim.set_faults(round_trip(ms(50)));
+        let nodes = cluster(sim, 2);
+        sim.isolate(nodes[1].addr());
+        sim.run_for(secs(15));
+        sim.heal();
+        assert!(sim.run_until(MINUTE, || !live_peers(&nodes[1]).is_empty()));
+        nodes[0].stop();
+        sim.run_for(secs(15));
+        assert!(live_peers(&nodes[1]).is_empty());
+    }
 }
