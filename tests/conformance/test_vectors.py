@@ -96,8 +96,11 @@ def datagrams():
 
 def body(cluster, message):
     header = wire.Header(wire.KINDS[type(message)], cluster, A, STARTED, RECEIVER, None, TOKEN)
-    omit_last_field = message._field_defaults and not message[-1]
-    return pack(*header, *(message[:-1] if omit_last_field else message))
+    fields = list(message)
+    for _ in message._field_defaults:
+        if not fields[-1]:
+            fields.pop()
+    return pack(*header, *fields)
 
 
 def query_for_differences(buckets):

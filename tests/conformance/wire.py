@@ -16,7 +16,7 @@ Header = namedtuple("Header", "kind cluster sender generation receiver echo toke
 Heartbeat = namedtuple("Heartbeat", "counter status fingerprint flags table_sum", defaults=[0])
 Probe = namedtuple("Probe", "member")
 Report = namedtuple("Report", "member counter age")
-Rumor = namedtuple("Rumor", "id flags acks records deltas shared", defaults=[b""])
+Rumor = namedtuple("Rumor", "id flags acks records deltas shared departures", defaults=[b"", b""])
 Records = namedtuple("Records", "records")
 Compare = namedtuple("Compare", "id start parts table_sum", defaults=[0])
 Digests = namedtuple("Digests", "id datagrams size pace flags digests")

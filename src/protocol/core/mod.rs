@@ -440,9 +440,8 @@ impl Core {
                 self.rtt_check.handle_ping(cx, sender.peer, *ping);
                 self.broadcast.handle_ping(cx, sender, *ping);
             }
-            Message::Departures(message) if self.clock.is_resuming() => {
-                departure_gossip::handle_after_pause(cx, sender, message);
-            }
+            // After a pause, their ages are wrong. They will be sent again.
+            Message::Departures(_) if self.clock.is_resuming() => {}
             Message::Departures(message) => departure_gossip::handle(cx, sender, message),
             Message::Rumor(rumor) => self.route_rumor(sender, rumor),
             Message::Records(message) => {
@@ -535,6 +534,14 @@ impl Core {
         let cx = &mut self.cx;
         let source = cx.source(sender);
         membership::correct(cx, sender, &records);
+        // This counts even after a pause, because nobody else may be able to repeat it.
+        if let Some(Ok(departure)) = rumor.departures(sender.generation).next()
+            && departure.peer == sender.peer
+            && departure.has_left
+            && !sender.is_stranger
+        {
+            cx.departures.hear(cx.now, departure);
+        }
         // A rumor carries changes that other members may not have yet.
         let is_recent = true;
         for part in rumor.deltas(sender.generation).flatten() {

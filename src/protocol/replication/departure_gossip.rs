@@ -1,8 +1,7 @@
 //! Exchanges [departures](crate::protocol::context::departures) with other members.
 
-use crate::member::PeerAddr;
 use crate::protocol::context::Context;
-use crate::protocol::context::departures::{is_refuted, own_leave};
+use crate::protocol::context::departures::is_refuted;
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::wire::{
     DEPARTURE_BYTES, Departure, DeparturesMessage, Message, put_departure,
@@ -29,15 +28,6 @@ pub(crate) fn tell(cx: &mut Context, mut departures: Vec<Departure>, peers: usiz
     }
 }
 
-/// Tells a peer how far this node got with its messages, if it has published any. Otherwise a peer
-/// that lacks the last ones would take its own copy for complete.
-pub(super) fn announce_leave(cx: &mut Context, peer: PeerAddr) {
-    let departure = own_leave(cx.now, &cx.members);
-    if departure.has_published() {
-        send(cx, &cx.path_to(peer), &[departure], 1);
-    }
-}
-
 pub(crate) fn handle(cx: &mut Context, sender: &Sender, message: &DeparturesMessage<'_>) {
     if sender.is_stranger {
         return;
@@ -49,24 +39,6 @@ pub(crate) fn handle(cx: &mut Context, sender: &Sender, message: &DeparturesMess
         }
     }
     send(cx, &cx.source(sender), &corrections, 1);
-}
-
-/// Handles a message that may have waited in the socket, so that its ages are too low. Only the
-/// sender's own leave is kept, because the other departures will be sent again.
-pub(crate) fn handle_after_pause(
-    cx: &mut Context,
-    sender: &Sender,
-    message: &DeparturesMessage<'_>,
-) {
-    if sender.is_stranger {
-        return;
-    }
-    for departure in message.departures(sender.generation).flatten() {
-        let is_own = departure.peer == sender.peer && departure.generation == sender.generation;
-        if is_own && departure.has_left {
-            cx.departures.hear(cx.now, departure);
-        }
-    }
 }
 
 fn send(cx: &mut Context, path: &Path, departures: &[Departure], datagrams: usize) {

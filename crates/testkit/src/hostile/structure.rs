@@ -248,7 +248,12 @@ impl<'a> Reader<'a> {
                 self.rows(Table::Acks)?;
                 self.rows(Table::Records)?;
                 self.rows(Table::Deltas)?;
-                if self.rest.is_empty() { Some(()) } else { self.rows(Table::Shared) }
+                for table in [Table::Shared, Table::Departures] {
+                    if !self.rest.is_empty() {
+                        self.rows(table)?;
+                    }
+                }
+                Some(())
             }
             5 => self.rows(Table::Records),
             6 => {

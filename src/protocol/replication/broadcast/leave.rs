@@ -4,11 +4,11 @@
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;
+use crate::protocol::context::departures::own_leave;
 use crate::protocol::path::Sender;
 use crate::protocol::replication::broadcast::ids::RumorIds;
-use crate::protocol::replication::departure_gossip;
 use crate::protocol::state::Members;
-use crate::protocol::wire::{Message, Rumor, put_record};
+use crate::protocol::wire::{Message, Rumor, put_departure, put_record};
 
 /// A leaving node may stop after this many acks. Several can come from the same member.
 const CONFIRMATIONS: usize = 3;
@@ -62,9 +62,15 @@ impl Leave {
         }
         let mut records = Vec::new();
         put_record(&mut records, &cx.members.own_record(), cx.generation());
+        // Without this, a peer that lacks the last messages would take its copy for complete.
+        let departure = own_leave(cx.now, &cx.members);
+        let mut departures = Vec::new();
+        if departure.has_published() {
+            put_departure(&mut departures, &departure, cx.generation());
+        }
+        let news = Rumor { records: &records, departures: &departures, ..Rumor::default() };
         for receiver in receivers {
-            departure_gossip::announce_leave(cx, receiver);
-            let rumor = Rumor { id: ids.next(), records: &records, ..Rumor::default() };
+            let rumor = Rumor { id: ids.next(), ..news };
             if let Err(index) = self.unacked.binary_search(&rumor.id) {
                 self.unacked.insert(index, rumor.id);
             }

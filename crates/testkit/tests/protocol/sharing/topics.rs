@@ -133,6 +133,23 @@ fn subscriber_is_told_about_messages_that_a_leave_had_no_time_for() {
 }
 
 #[test]
+fn subscriber_is_told_about_the_last_messages_whichever_datagrams_are_lost() {
+    for seed in 1..=50 {
+        let sim = &unchecked_sim(seed);
+        let nodes = start_all(sim, 2, builder);
+        let mut reader = Reader::new(&nodes[0]);
+        let mut publisher = Publisher::new(&nodes[1]);
+        publisher.publish(1);
+        sim.run_for(secs(3));
+        sim.set_faults(Faults::NONE.with_loss(0.5));
+        publisher.publish(3);
+        let _ = nodes[1].leave(Duration::ZERO);
+        sim.run_for(TIMEOUT);
+        reader.assert_has_or_was_told(4);
+    }
+}
+
+#[test]
 fn subscriber_that_was_paused_during_a_leave_is_told_about_the_last_messages() {
     each_seed(|sim| {
         let nodes = start_all(sim, 2, builder);

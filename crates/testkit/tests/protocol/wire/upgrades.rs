@@ -22,7 +22,8 @@ fn further_fields_at_the_end_of_every_message_are_skipped() {
         // Further fields follow all known ones, including those that could be left out.
         let omitted: &[u8] = match name {
             "heartbeat" | "compare" => &[0],
-            "rumor" | "delta" => &[0xc4, 0],
+            "shared" | "delta" => &[0xc4, 0],
+            "rumor" => &[0xc4, 0, 0xc4, 0],
             _ => &[],
         };
         let mut longer = [&datagram[..datagram.len() - 4], omitted, FURTHER, &[0; 4]].concat();
