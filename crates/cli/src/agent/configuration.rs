@@ -161,8 +161,9 @@ impl Configuration {
         // An application may have replaced a configured value, which must not come back.
         let is_changed = |key: &&str| old_keys.get(key) != keys.get(key);
         let changed = self.file.keys().chain(new.file.keys()).filter(is_changed);
-        let edited: BTreeSet<&str> =
-            changed.chain(self.skipped.iter().map(String::as_str)).collect();
+        // Nor may a skipped edit replace a value that was set after it.
+        let overdue = self.skipped.iter().filter(|key| !own_keys.has_ordinary_value(key));
+        let edited: BTreeSet<&str> = changed.chain(overdue.map(String::as_str)).collect();
         let (skipped, applied): (Vec<&str>, _) =
             edited.iter().partition(|key| own_keys.is_announced(key));
         let changes = applied.into_iter().map(|key| (key, keys.get(key).copied().cloned()));

@@ -105,6 +105,10 @@ impl OwnKeys {
         self.announcements.contains_key(key)
     }
 
+    pub fn has_ordinary_value(&self, key: &str) -> bool {
+        !self.is_announced(key) && self.node.get(self.node.addr(), key).is_some()
+    }
+
     /// Makes an ordinary write to these keys, unless another client announces one of them. The
     /// write replaces the client's own announcements. Returns its result and its stamp.
     pub fn overwrite<T>(

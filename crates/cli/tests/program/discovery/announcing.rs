@@ -121,10 +121,12 @@ fn reload_leaves_announced_keys_alone() {
     assert_eq!(value(&mut talk, "dropped"), "announced");
     assert_eq!(value(&mut talk, "new"), 2);
 
-    // The next reload catches up.
+    // The next reload catches up, except where there is a later write.
+    talk.done(json!({"do": "set", "key": "dropped", "value": "later"}));
     talk.done(json!({"do": "delete", "key": "changed"}));
     agent.process.signal(Signal::HUP);
     agent.reads(&agent.peer, "changed", &json!(2));
+    assert_eq!(value(&mut talk, "dropped"), "later");
 }
 
 #[test]
