@@ -81,8 +81,8 @@ impl KeyFile {
 
     /// Saves `keyring`, replacing the file atomically. Comments in the old file are not preserved.
     ///
-    /// A valid file keeps its owner, group and mode if this user may set them. Otherwise only this
-    /// user has access. If the path is a symbolic link, its target is replaced.
+    /// A valid file keeps its owner, group, mode and Linux ACL if this user may set them. Otherwise
+    /// only this user has access. If the path is a symbolic link, its target is replaced.
     ///
     /// # Errors
     /// Returns [`Error::KeyFile`] if the file can't be written, in which case it is left unchanged.
@@ -253,12 +253,30 @@ fn check(metadata: &Metadata) -> Result<(), String> {
 
 /// Keeps a valid key file readable for the other nodes that use it.
 #[cfg(unix)]
-fn copy_access(old: &Path, new: &File) -> io::Result<()> {
+fn copy_access(path: &Path, new: &File) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt, fchown};
-    let old = fs::metadata(old)?;
+    let old = fs::metadata(path)?;
     check(&old).map_err(io::Error::other)?;
     fchown(new, Some(old.uid()), Some(old.gid()))?;
+    #[cfg(target_os = "linux")]
+    copy_acl(path, new)?;
     new.set_permissions(old.permissions())
+}
+
+/// The mode shows an ACL's mask in place of the group's rights, so alone it would let the group in.
+#[cfg(target_os = "linux")]
+fn copy_acl(path: &Path, new: &File) -> rustix::io::Result<()> {
+    use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, getxattr};
+    use rustix::io::Errno;
+    const NAME: &str = "system.posix_acl_access";
+    let mut acl = [0; 4096];
+    let removed = match getxattr(path, NAME, &mut acl) {
+        Ok(length) => return fsetxattr(new, NAME, &acl[..length], XattrFlags::empty()),
+        // The new file may have inherited one from its directory.
+        Err(Errno::NODATA) => fremovexattr(new, NAME),
+        Err(error) => Err(error),
+    };
+    if matches!(removed, Err(Errno::NODATA | Errno::NOTSUP)) { Ok(()) } else { removed }
 }
 
 /// Creates a file that only its owner can access, and removes it if the write fails.

@@ -133,6 +133,31 @@ fn saving_keeps_the_group_and_the_mode() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn saving_keeps_the_acl_or_its_absence() {
+    use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
+    const NAME: &str = "system.posix_acl_access";
+    let folder = TempDir::new().unwrap();
+    let file = file_in(&folder);
+    file.create(&Keyring::new(key())).unwrap();
+    // A version, and then the rights of the owner, user 1, the group, the mask and others.
+    let mut acl = vec![2, 0, 0, 0];
+    for (tag, rights) in [(1, 6), (2, 4), (4, 0), (16, 0), (32, 0)] {
+        acl.extend([tag, 0, rights, 0, 1, 0, 0, 0]);
+    }
+    if setxattr(file.path(), NAME, &acl, XattrFlags::empty()).is_err() {
+        return eprintln!("SKIPPED: this file system has no ACLs");
+    }
+    file.save(&Keyring::new(key())).unwrap();
+    assert_eq!(getxattr(file.path(), NAME, &mut [0; 100]), Ok(acl.len()));
+
+    removexattr(file.path(), NAME).unwrap();
+    setxattr(folder.path(), "system.posix_acl_default", &acl, XattrFlags::empty()).unwrap();
+    file.save(&Keyring::new(key())).unwrap();
+    assert!(getxattr(file.path(), NAME, &mut [0; 100]).is_err());
+}
+
+#[test]
 fn invalid_files_are_rejected() {
     let folder = TempDir::new().unwrap();
     let file = file_in(&folder);
