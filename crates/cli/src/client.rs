@@ -228,7 +228,7 @@ fn unprintable(why: &str) -> Failure {
 }
 
 fn cannot_connect(path: &Path, error: &io::Error) -> Failure {
-    let is_socket = std::fs::metadata(path).is_ok_and(|is| is.file_type().is_socket());
+    let is_other_file = std::fs::metadata(path).is_ok_and(|is| !is.file_type().is_socket());
     let example = place::other_control(path)
         .map_or(String::new(), |other| format!(", such as {}", other.display()));
     let path = path.display();
@@ -239,12 +239,14 @@ fn cannot_connect(path: &Path, error: &io::Error) -> Failure {
                  --control to the socket of a running one{example}"
             )
         }
-        ErrorKind::ConnectionRefused if is_socket => {
-            format!("the agent at {path} has crashed; start it again with `grapevine agent`")
-        }
-        ErrorKind::ConnectionRefused => {
+        ErrorKind::ConnectionRefused if is_other_file => {
             format!("{path} is not a socket; set --control to the socket of an agent")
         }
+        // A starting agent also refuses connections, between `bind` and `listen`.
+        ErrorKind::ConnectionRefused => format!(
+            "no agent is listening at {path}; if it has crashed, start it again with `grapevine \
+             agent`"
+        ),
         ErrorKind::PermissionDenied => {
             return Failure::Refused(format!(
                 "no access to {path}: the agent belongs to another user, who can give your group \

@@ -80,7 +80,7 @@ operate() { # VERB ID KEY
   if ! report=$("$GRAPEVINE" "${command[@]}" --json 2> "$errors"); then
     cat "$errors" >&2
     # The CLI prints no JSON unless an agent has responded.
-    if grep -q 'there is no control socket' "$errors"; then
+    if grep -qE 'there is no control socket|no agent is listening' "$errors"; then
       report='{"error":{"code":"no_agent","not_run":true}}'
     fi
     report=${report:-'{"error":{"code":"failed"}}'}

@@ -198,10 +198,8 @@ fn socket_of_a_crashed_agent_is_replaced() {
     Agent::start(&["--control", control]).crash();
     assert!(fs::metadata(control).unwrap().file_type().is_socket());
     let error = run(&["members", "--control", control]).failed();
-    assert_eq!(
-        error,
-        format!("the agent at {control} has crashed; start it again with `grapevine agent`")
-    );
+    let advice = "if it has crashed, start it again with `grapevine agent`";
+    assert_eq!(error, format!("no agent is listening at {control}; {advice}"));
     let agent = Agent::start(&["--control", control, "--set", "who=second"]);
     assert_eq!(agent.run(&["get", "who"]).done(), "second\n");
 }
