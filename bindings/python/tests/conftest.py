@@ -46,10 +46,18 @@ def code_of(work, *arguments, **options):
     return raised.value.code
 
 
-def free_address(kind=socket.SOCK_DGRAM):
+def free_port(host, kind=socket.SOCK_DGRAM):
     with socket.socket(type=kind) as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
+        probe.bind((host, 0))
+        return probe.getsockname()[1]
+
+
+def free_address():
+    """Avoids 127.0.0.1 where it can, because a node in another suite may get the port there."""
+    try:
+        return f"127.0.0.2:{free_port('127.0.0.2')}"
+    except OSError:  # macOS has no other loopback address.
+        return f"127.0.0.1:{free_port('127.0.0.1')}"
 
 
 class Agent:

@@ -13,7 +13,7 @@ import threading
 import urllib.request
 
 import pytest
-from conftest import LONG, ROOT, code_of, free_address, resources, until
+from conftest import LONG, ROOT, code_of, free_address, free_port, resources, until
 
 from grapevine import Error, attach
 
@@ -259,7 +259,7 @@ def test_late_answer_does_not_reach_a_call_of_the_next_agent(agent):
 
 
 def test_fastapi_with_four_workers(agent, other):
-    address = free_address(socket.SOCK_STREAM)
+    address = f"127.0.0.1:{free_port('127.0.0.1', socket.SOCK_STREAM)}"
     command = [sys.executable, "-m", "uvicorn", "--workers", "4", "--port", address.split(":")[1]]
     server = subprocess.Popen(
         [*command, "--log-level", "warning", "api:app"],

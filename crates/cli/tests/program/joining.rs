@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::agent::free_address;
+use crate::harness::agent::{free_address, free_port};
 use crate::harness::{Agent, Process, all_alive, program, run};
 
 const NOBODY: &str = "127.0.0.1:1";
@@ -186,7 +186,7 @@ fn joining_through_another_seed_ends_the_wait() {
 #[test]
 #[ignore = "slow"]
 fn upgrade_with_a_hostname_as_the_only_seed_never_yields_a_member_that_lacks_the_others() {
-    let addresses = [(); 3].map(|()| free_address());
+    let addresses = [format!("127.0.0.1:{}", free_port()), free_address(), free_address()];
     let seed = addresses[0].replace("127.0.0.1", "localhost");
     let start = |number: usize| {
         // The seed waits for three intervals, which must be enough on a busy machine.

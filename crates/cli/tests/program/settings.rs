@@ -8,7 +8,7 @@ use std::process::Command;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::harness::agent::free_address;
+use crate::harness::agent::{free_address, free_port};
 use crate::harness::{Agent, Conversation, Ended, Process, has, program, reserved, until};
 
 fn start_in(environment: &[(&str, &str)], args: &[&str]) -> Agent {
@@ -32,11 +32,11 @@ fn agent_is_configured_by_the_environment() {
     let folder = TempDir::new().unwrap();
     let control = folder.path().join("control");
     let data_dir = folder.path().join("data");
-    let bind = free_address();
-    let advertise = format!("127.0.0.1:{}", bind.rsplit_once(':').unwrap().1);
+    let port = free_port();
+    let advertise = format!("127.0.0.1:{port}");
     let mut command = program(&["agent", "--detector-tolerance", "20"]);
     command.envs([
-        ("GRAPEVINE_BIND", bind.replace("127.0.0.1", "0.0.0.0")),
+        ("GRAPEVINE_BIND", format!("0.0.0.0:{port}")),
         ("GRAPEVINE_ADVERTISE", advertise.clone()),
         ("GRAPEVINE_SEED", format!("127.0.0.1:1, {},", seed.peer)),
         ("GRAPEVINE_CLUSTER", "blue".to_owned()),

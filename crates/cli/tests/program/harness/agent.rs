@@ -1,10 +1,12 @@
 //! A running agent.
 
 use std::fs;
+use std::net::{TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -199,9 +201,25 @@ pub fn agent_command_within(outer: &[&str], args: &[&str]) -> Command {
     command
 }
 
-/// An address that is free at the moment.
+/// A port that is free at the moment. Another test may get it next, so prefer `free_address`.
+pub fn free_port() -> u16 {
+    UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+}
+
+/// An address that stays free, for an agent that starts later or restarts.
+///
+/// If the system assigned it to another test's agent, the two clusters would merge. So this keeps
+/// the port on 127.0.0.1, and returns it on 127.0.0.2. On macOS, which lacks that address, the port
+/// is only free at the moment.
 pub fn free_address() -> String {
-    std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
+    static RESERVED: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
+    if TcpListener::bind("127.0.0.2:0").is_err() {
+        return format!("127.0.0.1:{}", free_port());
+    }
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let port = socket.local_addr().unwrap().port();
+    RESERVED.lock().push(socket);
+    format!("127.0.0.2:{port}")
 }
 
 /// The number of threads in a process. Without `/proc`, it reports a skip and returns `None`.
