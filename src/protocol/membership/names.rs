@@ -47,15 +47,27 @@ impl NameConflicts {
         let has_name = is_named && cx.members.name(peer) == name;
         if has_name && self.events.allows_once_a_minute(cx.now) {
             cx.stats.name_conflicts += 1;
-            let hidden = if cx.members.is_duplicate(cx.me()) { "this node" } else { "that member" };
+            let hidden = latecomer(cx, peer);
             log_at!(
                 cx.out,
                 Warn,
                 Membership,
-                "{peer} has the same name as this node ({name}); {hidden} came later and is \
-                 hidden from applications, so give one of them a different `name`"
+                "{peer} has the same name as this node ({name}); {hidden} is hidden from \
+                 applications, so give one of them a different `name`"
             );
             cx.out.events.push(Event::NameConflict { peer, name });
         }
+    }
+}
+
+/// Says for the log who loses a name. The first heartbeat may arrive before the name is settled.
+fn latecomer(cx: &Context, peer: PeerAddr) -> &'static str {
+    if cx.members.is_duplicate(cx.me()) || !cx.has_joined() {
+        "this node came later and"
+    } else if cx.members.get(peer).is_some_and(|member| member.generation() > cx.generation()) {
+        "that member came later and"
+    } else {
+        // The peer may be older, or a newcomer whose clock is behind.
+        "the one that came later"
     }
 }

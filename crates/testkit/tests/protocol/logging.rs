@@ -63,11 +63,29 @@ fn many_short_pauses_cause_one_warning() {
 
 #[test]
 fn name_conflict_says_who_is_hidden() {
+    // In some runs, the first heartbeat arrives before the name is settled.
+    for seed in 0..40 {
+        let sim = unchecked_sim(seed);
+        let _nodes = cluster(&sim, 3);
+        sim.engine().record();
+        let _twin = sim.start(member("m2", 3)).unwrap();
+        sim.run_for(secs(5));
+        assert_says(&sim, &[&format!("{} has the same name", addr(2)), "this node came later"]);
+        assert_says(&sim, &[&format!("{} has the same name", addr(3)), "that member came later"]);
+    }
+}
+
+#[test]
+fn name_conflict_after_a_merge_does_not_blame_the_older_member() {
     let (sim, _nodes) = recorded_cluster(3);
-    let _twin = sim.start(member("m2", 3)).unwrap();
+    let twin = sim.start(at(3).name("m2")).unwrap();
+    sim.run_for(secs(15));
+    assert!(twin.health().is_ready());
+    twin.join([addr(0)], secs(10)).unwrap();
     sim.run_for(secs(20));
-    assert_says(&sim, &[&format!("{} has the same name", addr(2)), "this node came later"]);
-    assert_says(&sim, &[&format!("{} has the same name", addr(3)), "that member came later"]);
+    let conflict = format!("{} has the same name", addr(2));
+    assert_says(&sim, &[&conflict]);
+    assert_eq!(count(&sim, &[&conflict, "that member came later"]), 0);
 }
 
 #[test]
