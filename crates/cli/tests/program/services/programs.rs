@@ -365,24 +365,21 @@ fn unread_calls_are_limited() {
     let agent = serving(&[], &[]);
     let mut silent = UnixStream::connect(&agent.control).unwrap();
     silent.set_read_timeout(Some(LONG)).unwrap();
-    // The calls must reach the limit before the first one times out, even on a busy machine.
-    silent.write_all(b"{\"do\":\"serve\",\"pattern\":\"a:1\",\"timeout_ms\":5000}\n").unwrap();
+    silent.write_all(b"{\"do\":\"serve\",\"pattern\":\"a:1\"}\n").unwrap();
     let mut talk = agent.connect();
     knows(&agent, &agent.peer, &["a:1"]);
     let message = json!({"a": 1, "text": "x".repeat(900_000)});
-    let mut codes: Vec<String> = Vec::new();
+    let request = json!({"do": "act", "message": message, "timeout_ms": LONG.as_millis()});
     for n in 0..20 {
-        send(&mut talk, n, act(message.clone()));
+        send(&mut talk, n, request.clone());
     }
-    for _ in 0..20 {
-        codes.push(talk.reply()["error"]["code"].as_str().unwrap().to_owned());
-    }
-    // The limit on unread bytes.
-    assert!(
-        codes.contains(&"action_timeout".to_owned()) && codes.contains(&"overloaded".to_owned()),
-        "{codes:?}"
-    );
+    // The calls below the limit on unread bytes are still waiting.
+    refusal("overloaded", &talk.reply());
+    // A small one fits, and times out although the worker's connection is blocked.
+    let small = json!({"do": "act", "message": "a:1", "timeout_ms": 50});
+    agent.connect().refused("action_timeout", small);
     drop(silent);
+    (1..20).for_each(|_| assert!(talk.reply()["error"].is_object()));
     until("it is withdrawn", || failure(&mut talk, "a:1").0 == "act_not_found");
 }
 
