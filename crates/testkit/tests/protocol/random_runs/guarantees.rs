@@ -31,11 +31,16 @@ fn small_deployments_keep_every_guarantee() {
 #[test]
 fn guarantees_hold_with_all_faults_at_once() {
     let duration = Duration::from_secs(sized(100, 300));
-    let (coverage, _) = run(0..sized(3, 30), |seed| {
-        Torture::new(Plan::of_kinds(seed, 4, duration, FaultKind::honest()))
-    });
+    let with_all = |seed| Torture::new(Plan::of_kinds(seed, 4, duration, FaultKind::honest()));
+    let runs = sized(3, 30);
+    let (mut coverage, _) = run(0..runs, with_all);
+    // A brief fault on one link may hit nothing, especially while other faults keep members down.
+    let mut further_seeds = runs..2 * runs;
     for kind in [FaultKind::Loss, FaultKind::Cut, FaultKind::ColdStart, FaultKind::Recorder] {
-        assert!(coverage.faults(kind) > 0, "{kind:?}");
+        while coverage.faults(kind) == 0 {
+            let seed = further_seeds.next().unwrap_or_else(|| panic!("{kind:?} never took effect"));
+            coverage.add(&run(seed..seed + 1, with_all).0);
+        }
     }
 }
 

@@ -115,7 +115,12 @@ fn long_batch_period_saves_datagrams_and_delays_only_keys() {
     // Three heartbeats and four rumors, which carry the acks.
     let (_, datagrams) = traffic(&mut sim, |sim| write(sim, &nodes, 8, secs(1), 10));
     assert!(datagrams <= 7, "{datagrams} datagrams");
-    assert!(staleness(&sim, &nodes, &nodes) < secs(4));
+    // A value ages for a second at its writer, and waits up to a period at each hop. Some meshes
+    // have a pair of members that needs a fourth period.
+    let pairs = nodes.iter().flat_map(|at| nodes.iter().map(|owner| (*at, *owner)));
+    let late = pairs.filter(|(at, owner)| staleness(&sim, &[*at], &[*owner]) >= secs(4)).count();
+    assert!(late <= nodes.len().pow(2) / 100, "{late} pairs");
+    assert!(staleness(&sim, &nodes, &nodes) < secs(5));
     assert!(!sim.recorded().contains("overloaded: "));
 
     let new = sim.join(Config::default(), &nodes[..1]).unwrap();
