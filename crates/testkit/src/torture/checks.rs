@@ -239,6 +239,8 @@ impl Run<'_> {
         let separates = |fault: &Fault| fault.separates(reporter.member, reported.member);
         let excuse = if self.faults_since(time - detection).any(separates) {
             Some(Excuse::Unreachable)
+        } else if self.are_second_opinions_late(id, other) {
+            Some(Excuse::LateSecondOpinion)
         } else if reported.is_foreign() {
             Some(Excuse::MergeThroughSeed)
         } else {

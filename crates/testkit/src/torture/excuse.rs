@@ -15,6 +15,8 @@ pub enum Excuse {
     NoSeedLeft,
     MergeThroughSeed,
     Unreachable,
+    /// Rare; seed 1798919412 has needed it.
+    LateSecondOpinion,
     ClockBehind,
     ReplayedHeartbeat,
     /// Counts the returns, after which the checker starts afresh.

@@ -177,11 +177,11 @@ impl Links {
         self.round_trip() * ROUND_TRIPS + queue + sending
     }
 
-    /// Like [`Links::time_for`], for a member with these settings.
-    pub(super) fn time_to_fetch(&self, bytes: usize, config: &Config) -> Duration {
+    /// Like [`Links::time_for`], for a member with these settings and datagrams of this size.
+    pub(super) fn time_to_fetch(&self, bytes: usize, config: &Config, datagram: usize) -> Duration {
         // Some members are set up to fetch only a few small datagrams per round trip, of which
         // headers and the other transfers take half.
-        let window = config.limits.transfer_datagrams * config.max_datagram;
+        let window = config.limits.transfer_datagrams * datagram;
         self.time_for(bytes) + self.round_trip() * (bytes * 2 / window) as u32
     }
 

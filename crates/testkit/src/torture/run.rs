@@ -47,6 +47,8 @@ pub(super) struct Run<'a> {
     pub(super) begun: BTreeMap<usize, Instant>,
     /// The last time that a running process was reported as failed.
     pub(super) last_false_failure: Option<Instant>,
+    /// The two processes whose link is broken before one of them crashes.
+    pub(super) broken_link: Option<[usize; 2]>,
     /// The last time that a process became ready without another one that was ready.
     pub(super) last_founding: Option<Instant>,
     /// Whether a liar may have confused the processes that are running.
@@ -279,6 +281,7 @@ impl<'a> Run<'a> {
             clock_steps: Duration::ZERO,
             begun: BTreeMap::new(),
             last_false_failure: None,
+            broken_link: None,
             last_founding: None,
             is_damaged: false,
             stalled: Vec::new(),
@@ -438,13 +441,21 @@ impl<'a> Run<'a> {
         if links.is_empty() {
             return Duration::ZERO;
         }
+        let datagram = self.smallest_datagram();
         let times = self.running().into_iter().map(|id| {
             with_core(&self.processes[id].node, |core, _| {
                 let bytes = core.members().bytes_on_the_wire() + core.stats().shared_bytes;
-                links.time_to_fetch(bytes, core.config())
+                links.time_to_fetch(bytes, core.config(), datagram)
             })
         });
         times.max().unwrap_or_default()
+    }
+
+    /// The lowest `max_datagram` of any running process. It also limits those that fetch from it.
+    pub(super) fn smallest_datagram(&self) -> usize {
+        let limit =
+            |id: usize| with_core(&self.processes[id].node, |it, _| it.config().max_datagram);
+        self.running().into_iter().map(limit).min().unwrap_or_default()
     }
 
     pub(super) fn all_members(&self) -> Vec<usize> {

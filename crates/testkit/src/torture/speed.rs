@@ -44,6 +44,7 @@ impl Run<'_> {
         if rng.bool() {
             self.note(format_args!("breaks the link between processes {veteran} and {victim}"));
             self.sim.cut(&[self.processes[veteran].peer], &[self.processes[victim].peer]);
+            self.broken_link = Some([veteran, victim]);
             self.idle_until(
                 self.now() + self.torture.deployment.config.interval * DETOUR_INTERVALS,
             )?;
@@ -58,6 +59,20 @@ impl Run<'_> {
             self.check_spreading(veteran, bytes)?;
         }
         self.check_healing(&mut rng)
+    }
+
+    /// Whether an observer's link to a suspect is broken, and a round trip to anyone else takes
+    /// more than an interval. Waiting that long would delay the detection of every nearby crash.
+    pub(super) fn are_second_opinions_late(&self, observer: usize, suspect: usize) -> bool {
+        let member = |id: usize| self.processes[id].member;
+        let is_distant = |other| {
+            let links = self.torture.links.between(member(observer), member(other));
+            links.round_trip() > self.torture.deployment.config.interval
+        };
+        self.broken_link.is_some_and(|ends| {
+            let mut others = self.running().into_iter().filter(|id| !ends.contains(id));
+            ends.contains(&observer) && ends.contains(&suspect) && others.all(is_distant)
+        })
     }
 
     /// The number of faults that have singled out a process and disturbed its traffic.
@@ -121,7 +136,8 @@ impl Run<'_> {
         for process in running.iter().map(|id| &self.processes[*id]) {
             let config = with_core(&process.node, |core, _| core.config().clone());
             let batch = config.batch_period.unwrap_or(BATCH_PERIOD);
-            slowest_hop = slowest_hop.max(HOP_TIME + batch + links.time_to_fetch(bytes, &config));
+            let fetch = links.time_to_fetch(bytes, &config, self.smallest_datagram());
+            slowest_hop = slowest_hop.max(HOP_TIME + batch + fetch);
         }
         slowest_hop * hops
     }
