@@ -111,14 +111,13 @@ impl Run<'_> {
         let was_dropped = result.is_err() && crosses_a_link && overflows() > earlier_overflows;
         let is_right = match result {
             Ok(round_trip) => {
-                let mut shortest =
+                let on_links =
                     if links.is_one_site() { Duration::ZERO } else { links.steady_round_trip() };
-                // A recorder's copy of the answer doesn't travel between the sites.
-                if !self.torture.plan.has(FaultKind::Recorder) {
-                    shortest += self.shortest_round_trip(from.member, to.member);
-                }
+                let shortest = on_links + self.shortest_round_trip(from.member, to.member);
+                // A recorder's copy of the answer may bypass both the sites and the links.
+                let may_be_copy = self.torture.plan.has(FaultKind::Recorder);
                 let took = self.now() - began;
-                round_trip >= shortest.mul_f64(1.0 - DRIFT)
+                (may_be_copy || round_trip >= shortest.mul_f64(1.0 - DRIFT))
                     && round_trip.abs_diff(took) <= took.mul_f64(DRIFT)
             }
             Err(_) => !self.is_network_healthy(began) || generations() != before,
