@@ -205,9 +205,10 @@ impl Run<'_> {
         let since = started - self.intervals(10);
         let is_seed = |it: &Process| {
             let has_it = |ours: &Process| {
-                let times = [since, started, self.now()];
+                // A hostname may have led there for only a few intervals.
+                let mut times = (0..=10).map(|n| started - self.intervals(n)).chain([self.now()]);
                 let was_own_seed = ours.seeds.is_empty() && ours.peer == it.peer;
-                was_own_seed || times.iter().any(|time| self.has_seed(ours, it.peer, *time))
+                was_own_seed || times.any(|time| self.has_seed(ours, it.peer, time))
             };
             self.processes.iter().filter(|ours| !ours.is_foreign()).any(has_it)
         };
@@ -229,11 +230,8 @@ impl Run<'_> {
             }
             return self.check(Rule::NoWrongFailure, id, None);
         }
-        // With a clock that is behind, a node seems older than its predecessor at the address until
-        // it has heard of that one and taken a higher generation.
         let seems_replaced = matches!(event, Event::PeerFailed { generation, phi: None, .. }
-            if self.generations.iter().any(|((peer, earlier), owner)|
-                *peer == reported.peer && *owner < other && earlier > generation));
+            if self.seems_replaced(other, *generation));
         let links = self.torture.links.between(reporter.member, reported.member);
         let detection = self.intervals(5) + links.round_trip() * DETECTION_ROUND_TRIPS;
         let separates = |fault: &Fault| fault.separates(reporter.member, reported.member);
@@ -249,6 +247,14 @@ impl Run<'_> {
         self.last_false_failure = Some(time);
         let problem = format!("{event:?}, but it was healthy and within reach");
         self.check_unless(excuse, Rule::NoWrongFailure, id, Some(problem));
+    }
+
+    /// With a clock that is behind, a process seems older than its predecessor at the address until
+    /// it has heard of that one and taken a higher generation.
+    fn seems_replaced(&self, id: usize, generation: u64) -> bool {
+        self.generations.iter().any(|((peer, earlier), owner)| {
+            *peer == self.processes[id].peer && *owner < id && *earlier > generation
+        })
     }
 
     // Names.
@@ -425,7 +431,12 @@ impl Run<'_> {
             self.faults_since(began + Duration::from_micros(1)).any(Fault::blocks_members);
         self.look_everywhere();
         let is_split = is_blocked || self.last_false_failure >= Some(began);
-        let excuse = is_split.then_some(Excuse::JoinInPartition);
+        let is_behind = facts.iter().any(|fact| self.seems_replaced(fact.owner, fact.generation));
+        let excuse = if is_split {
+            Some(Excuse::JoinInPartition)
+        } else {
+            is_behind.then_some(Excuse::ClockBehind)
+        };
         self.check_unless(excuse, Rule::JoinReturnsTheState, id, self.missing_fact(id, facts));
     }
 
