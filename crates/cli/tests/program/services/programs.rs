@@ -379,7 +379,10 @@ fn unread_calls_are_limited() {
     let small = json!({"do": "act", "message": "a:1", "timeout_ms": 50});
     agent.connect().refused("action_timeout", small);
     drop(silent);
-    (1..20).for_each(|_| assert!(talk.reply()["error"].is_object()));
+    for _ in 1..20 {
+        let reply = talk.reply();
+        assert!(reply["error"].is_object(), "{reply}");
+    }
     until("it is withdrawn", || failure(&mut talk, "a:1").0 == "act_not_found");
 }
 
