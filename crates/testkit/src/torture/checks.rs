@@ -431,13 +431,13 @@ impl Run<'_> {
             self.faults_since(began + Duration::from_micros(1)).any(Fault::blocks_members);
         self.look_everywhere();
         let is_split = is_blocked || self.last_false_failure >= Some(began);
-        let is_behind = facts.iter().any(|fact| self.seems_replaced(fact.owner, fact.generation));
-        let excuse = if is_split {
-            Some(Excuse::JoinInPartition)
-        } else {
-            is_behind.then_some(Excuse::ClockBehind)
-        };
-        self.check_unless(excuse, Rule::JoinReturnsTheState, id, self.missing_fact(id, facts));
+        let (behind, others): (Vec<_>, Vec<_>) =
+            facts.iter().partition(|fact| self.seems_replaced(fact.owner, fact.generation));
+        if self.missing_fact(id, behind).is_some() {
+            self.excuse(Excuse::ClockBehind);
+        }
+        let excuse = is_split.then_some(Excuse::JoinInPartition);
+        self.check_unless(excuse, Rule::JoinReturnsTheState, id, self.missing_fact(id, others));
     }
 
     pub(super) fn look_everywhere(&mut self) {
@@ -526,9 +526,13 @@ impl Run<'_> {
     }
 
     /// Describes a fact that is still true, but that a process doesn't have.
-    fn missing_fact(&self, id: usize, facts: &[Fact]) -> Option<String> {
+    fn missing_fact<'f>(
+        &self,
+        id: usize,
+        facts: impl IntoIterator<Item = &'f Fact>,
+    ) -> Option<String> {
         let reader = &self.processes[id];
-        let missing = facts.iter().find(|fact| {
+        let missing = facts.into_iter().find(|fact| {
             let owner = &self.processes[fact.owner];
             let is_still_true = owner.is_running()
                 && owner.node.generation() == fact.generation
