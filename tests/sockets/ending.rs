@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use grapevine::{
-    Config, Delivery, Error, Event, EventFilter, EventKind, MemberFilter, MemberState, Node,
-    SharedKeys, Topic,
+    Config, Delivery, DetectorConfig, Error, Event, EventFilter, EventKind, MemberFilter,
+    MemberState, Node, SharedKeys, Topic,
 };
 
 use crate::common::{secs, skip};
@@ -108,7 +108,10 @@ fn a_node_has_three_threads_until_it_is_dropped() {
 fn leave_reports_that_the_node_was_stopped_meanwhile() {
     let _others = with_others();
     let first = quick().start().unwrap();
-    let second = join(&first);
+    // The leave would end by itself as soon as the only peer is reported as failed.
+    let mut patient = DetectorConfig::default();
+    patient.tolerance = 1_000.0;
+    let second = quick().detector(patient).seed(first.addr()).start().unwrap();
     all_alive(&[&first, &second]);
     // No peer is left to confirm the leave.
     first.stop();
