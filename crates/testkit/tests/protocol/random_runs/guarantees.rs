@@ -74,13 +74,15 @@ fn no_node_takes_a_new_generation_without_a_reason() {
     assert_eq!(statistics.new_generations, 0);
 }
 
+/// The faults, their observers and each observer's checks all grow with the cluster, so 200 members
+/// wouldn't fit in the weekly run.
 #[test]
 #[ignore = "slow"]
 fn guarantees_hold_with_many_members() {
     use FaultKind::{Crash, Cut, Leave, Loss, NewAddress, Pause};
     let kinds = [Crash, Cut, Leave, Loss, NewAddress, Pause];
     let (coverage, _) = run(0..1, |seed| {
-        let plan = Plan::of_kinds(seed, sized(25, 200), Duration::from_secs(40), kinds);
+        let plan = Plan::of_kinds(seed, sized(25, 100), Duration::from_secs(40), kinds);
         Torture { writes_per_second: 0.05, steady_writes: false, ..Torture::new(plan) }
     });
     assert!(coverage.faults(Crash) > 0, "{coverage}");
