@@ -18,6 +18,9 @@ pub enum Excuse {
     /// Rare; seed 1798919412 has needed it.
     LateSecondOpinion,
     ClockBehind,
+    /// Counts the clocks that were moved by a millisecond for this reason. Rare; seed 1798921346
+    /// has needed it.
+    RepeatedGeneration,
     ReplayedHeartbeat,
     /// Counts the returns, after which the checker starts afresh.
     ForgottenMap,

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::internals::{Cause, DnsFaults, Draws, Faults, Instant, Purpose, Scope, Violation};
+use grapevine::internals::{
+    Cause, DnsFaults, Draws, Faults, Instant, Purpose, START_MS, Scope, Violation,
+};
 use grapevine::{Builder, Config, Error, EventFilter, MemberFilter, PeerAddr};
 
 use crate::busy::{self, STOP_WITHIN};
@@ -15,6 +17,7 @@ use crate::recorder::Recorder;
 use crate::torture::coverage::{Item, Operation};
 use crate::torture::deployment::{ALL, FIRST, address, keyring, with_random_settings};
 use crate::torture::disks::data_dir;
+use crate::torture::excuse::Excuse;
 use crate::torture::own_events::OwnEvents;
 use crate::torture::plan::{
     Comeback, Exit, Fault, FaultKind, SITES, SuspendedClock, log_uniform, pick, site_of,
@@ -390,6 +393,18 @@ impl Run<'_> {
         with!(Config { keyring: keyring(self.members[member].key_step), ..config })
     }
 
+    /// Moves a clock on if it would give a new process the generation of an earlier one at its
+    /// address. The checker would take the two for one process.
+    fn avoid_repeated_generation(&mut self, peer: PeerAddr, mut wall_ms: i64) -> i64 {
+        // Starting a node takes a millisecond.
+        let true_ms = START_MS + self.now().as_micros() / 1_000 + 1;
+        while self.generations.contains_key(&(peer, true_ms.saturating_add_signed(wall_ms))) {
+            self.excuse(Excuse::RepeatedGeneration);
+            wall_ms += 1;
+        }
+        wall_ms
+    }
+
     /// Starts a process and its application, and returns its id.
     fn launch(&mut self, launch: Launch, config: Config) -> Option<usize> {
         let Launch { member, role, peer, name, seeds, wall_ms } = launch;
@@ -426,6 +441,7 @@ impl Run<'_> {
         let remembered = self.remembered_by(member, role);
         let lacks_table = self.has_disk(role)
             && !self.engine().files(data_dir(member)).contains_key("shared-keys");
+        let wall_ms = self.avoid_repeated_generation(peer, wall_ms);
         let node = match self.sim.start_with_clock(builder, wall_ms) {
             Ok(node) => node,
             Err(error) => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use grapevine::internals::START_MS;
 use grapevine::{Config, Event, MemberState, PeerAddr};
 use grapevine_testkit::forge::{Forger, delta, peer, record};
-use grapevine_testkit::{Net, config, ms, secs, sized, with};
+use grapevine_testkit::{Net, config, ms, secs, sized, unchecked_engine, with};
 
 fn failures(net: &Net, at: PeerAddr) -> usize {
     net.count(at, |event| matches!(event, Event::PeerFailed { .. }))
@@ -70,6 +70,36 @@ fn quick_restart_with_the_clock_set_back_replaces_the_old_map() {
         for at in [peers[0], peers[2], peers[3]] {
             assert_eq!(net.get(at, peers[1], "m").as_deref(), Some("\"new\""));
             assert_eq!(net.get(at, peers[1], "n"), None, "clock off by {back_ms} ms");
+        }
+    }
+}
+
+/// The clock was set back to the millisecond of the first start. Unless the old map had more
+/// versions, only the checksums reveal that the copies are wrong.
+#[test]
+fn restart_with_the_same_generation_replaces_the_old_map() {
+    for (old_writes, new_writes) in [(5, 2), (3, 3), (2, 5)] {
+        // The checker tells processes apart by their address and generation.
+        let mut sim = unchecked_engine(22);
+        let peers = sim.cluster(3, Config::default()).unwrap();
+        let owner = peers[2];
+        let generation = sim.core(owner).unwrap().generation();
+        for number in 0..old_writes {
+            sim.set(owner, "old", &number).unwrap();
+        }
+        sim.run_for(secs(10)).unwrap();
+        assert!(peers.iter().all(|at| sim.get(*at, owner, "old").is_some()));
+
+        let restart_ms = START_MS + sim.now().as_micros() / 1_000 + 1;
+        sim.restart_with_clock(owner, generation as i64 - restart_ms as i64).unwrap();
+        assert_eq!(sim.core(owner).unwrap().generation(), generation);
+        for number in 0..new_writes {
+            sim.set(owner, "new", &number).unwrap();
+        }
+        sim.run_for(secs(30)).unwrap();
+        for at in peers {
+            assert_eq!(sim.get(at, owner, "old"), None, "after {old_writes} old writes");
+            assert_eq!(sim.get(at, owner, "new"), Some((new_writes - 1).to_string()));
         }
     }
 }
