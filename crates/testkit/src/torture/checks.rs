@@ -201,12 +201,12 @@ impl Run<'_> {
     /// Whether nothing excuses a merge with the cluster of a foreign process: no seed leads there.
     /// A member without seeds counts as one.
     fn must_stay_apart(&self, foreign: usize) -> bool {
-        let started = self.processes[foreign].started;
-        let since = started - self.intervals(10);
+        let since = self.processes[foreign].started - self.intervals(10);
         let is_seed = |it: &Process| {
             let has_it = |ours: &Process| {
-                // A hostname may have led there for only a few intervals.
-                let mut times = (0..=10).map(|n| started - self.intervals(n)).chain([self.now()]);
+                // A hostname may have led there for only a moment.
+                let updates = self.hostname_updates.iter().copied().filter(|time| *time > since);
+                let mut times = updates.chain([since]);
                 let was_own_seed = ours.seeds.is_empty() && ours.peer == it.peer;
                 was_own_seed || times.any(|time| self.has_seed(ours, it.peer, time))
             };

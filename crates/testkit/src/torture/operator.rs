@@ -701,6 +701,7 @@ impl Run<'_> {
             published.extend(peers);
         }
         self.published.extend(published);
+        self.hostname_updates.push(self.now());
     }
 
     pub(super) fn apply_network_faults(&self) {

@@ -34,6 +34,8 @@ pub(super) struct Run<'a> {
     pub(super) addresses: usize,
     /// Every address that a hostname has had.
     pub(super) published: BTreeSet<PeerAddr>,
+    /// Each time that the hostnames may have got other addresses.
+    pub(super) hostname_updates: Vec<Instant>,
     pub(super) inventory: Inventory,
     pub(super) is_seed_retired: bool,
     /// Its times leave out `time_without_power`.
@@ -274,6 +276,7 @@ impl<'a> Run<'a> {
             // The second address may be a seed even if there is only one member.
             addresses: torture.plan.nodes.max(2),
             published: BTreeSet::new(),
+            hostname_updates: Vec::new(),
             inventory: Inventory::default(),
             is_seed_retired: false,
             agenda: BTreeSet::new(),
