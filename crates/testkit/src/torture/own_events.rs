@@ -1,4 +1,5 @@
-//! Checks the events that tell an application about its own node: `Ready` and `ReportedFailed`.
+//! Checks the events that tell an application about its own node, such as `Ready` and
+//! `ReportedFailed`.
 
 use grapevine::internals::Instant;
 use grapevine::{Event, EventFilter, EventKind, Node, PeerAddr, Subscription};
@@ -16,6 +17,7 @@ pub(super) struct OwnEvents {
     failures: Vec<Failure>,
     /// Each `ReportedFailed`, with the peer that it names.
     verdicts: Vec<(Instant, PeerAddr)>,
+    last_reconnected: Option<Instant>,
 }
 
 /// A `PeerFailed`.
@@ -36,6 +38,7 @@ impl OwnEvents {
             is_joining: !node.health().is_ready(),
             failures: Vec::new(),
             verdicts: Vec::new(),
+            last_reconnected: None,
         }
     }
 
@@ -47,6 +50,7 @@ impl OwnEvents {
             Event::ReportedFailed { peer, .. } => self.verdicts.push((at, peer)),
             Event::NewPeer { peer, .. } if self.is_joining => self.early_peers.push(peer),
             Event::Ready => self.is_joining = false,
+            Event::Reconnected => self.last_reconnected = Some(at),
             _ => {}
         }
     }
@@ -55,6 +59,10 @@ impl OwnEvents {
     /// because the run may only get to look after two clusters have merged.
     pub(super) fn knew_when_ready(&self, peer: PeerAddr) -> bool {
         self.early_peers.contains(&peer)
+    }
+
+    pub(super) fn has_reconnected_since(&self, time: Instant) -> bool {
+        self.last_reconnected >= Some(time)
     }
 }
 

@@ -288,8 +288,12 @@ impl Run<'_> {
         let mut forgotten = self.processes.iter().flat_map(|it| &it.forgotten);
         let has_given_up =
             forgotten.any(|(other, at)| *at >= since && !self.processes[*other].left_in_sync);
+        // After an isolation, only the clocks show that it was the peers who were away.
+        let may_have_been_away =
+            has_wrong_clocks && self.processes[id].own_events.has_reconnected_since(since);
         let is_uneventful = self.is_network_healthy(since)
             && !has_given_up
+            && !may_have_been_away
             && self.outages.are_absent(since)
             && self
                 .processes
