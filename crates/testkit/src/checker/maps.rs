@@ -22,6 +22,8 @@ struct Copy {
     progress: Progress,
     /// Whether entries were skipped.
     refused: bool,
+    /// Whether skipped entries were still missing at the last check.
+    was_over_limit: bool,
     /// The values according to the events.
     reported: BTreeMap<Key, Reported>,
     /// The highest (generation, version) of each key. Lower ones must not appear again.
@@ -56,6 +58,7 @@ impl MapLog {
                 // A copy with forged entries is fetched again, and its progress then goes back.
                 copy.never_decreases(peer, held)?;
             }
+            copy.was_over_limit = held.is_over_limit;
             copy.transit = copy.transit.max(view.transit);
             let Some(entries) = &held.entries else { continue };
             let transit = std::mem::take(&mut copy.transit);
@@ -152,7 +155,9 @@ impl MapLog {
             // transfer may omit them. The rules for topics cover what they are for.
             let had = !is_transient(key) && truth.run(peer, generation)?.had(key, version);
             // A node that has to skip a new value drops the old one rather than keep showing it.
-            let is_skipped = view.members.iter().any(|seen| seen.peer == peer && seen.held.refused);
+            // When it tries again, it may drop other values to make room.
+            let is_skipped = copy.was_over_limit
+                || view.members.iter().any(|seen| seen.peer == peer && seen.held.is_over_limit);
             if is_skipped {
                 // It may fetch the skipped version again.
                 copy.seen.insert(key.clone(), (generation, version.saturating_sub(1)));

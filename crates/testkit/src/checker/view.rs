@@ -62,6 +62,8 @@ pub(super) struct Held {
     pub(super) omitted: Omitted,
     /// Whether the node has skipped an entry because of a limit, or given up on large values.
     pub(super) refused: bool,
+    /// Whether it lacks skipped entries, which it may be fetching again.
+    pub(super) is_over_limit: bool,
     /// Whether the events leave out the owner, because another member has its name.
     pub(super) is_duplicate: bool,
     /// `None` if they have not changed.
@@ -86,6 +88,7 @@ struct Outline {
     bytes: usize,
     awaited: usize,
     refused: bool,
+    is_over_limit: bool,
     is_duplicate: bool,
     stale: bool,
     /// The checksum of the entries, without stale ones and values with a TTL; see [`Map::sum`].
@@ -102,6 +105,7 @@ impl Outline {
             bytes: map.bytes(),
             awaited: map.awaited().count(),
             refused: false,
+            is_over_limit: false,
             is_duplicate: false,
             stale: map.has_stale(),
             sum: map.sum(),
@@ -117,6 +121,7 @@ impl Outline {
 
         Outline {
             refused: member.last_servable() < progress.max_version,
+            is_over_limit: member.is_over_limit(),
             ..Outline::of(member.listed_state(), member.status(), progress, member.map())
         }
     }
@@ -130,6 +135,7 @@ impl Outline {
             awaited: map.awaited().map(|(key, entry)| (key.clone(), entry.clone())).collect(),
             omitted: map.omitted(),
             refused: self.refused,
+            is_over_limit: self.is_over_limit,
             is_duplicate: self.is_duplicate,
             entries: has_changed.then(entries),
         }
