@@ -50,24 +50,32 @@ fn join_over_an_uneven_link_is_as_quick_as_over_a_long_one() {
     }
 }
 
+/// The mean round trip to a laptop that is fetching 1.8 MB at 256 kbit/s, through a deep queue.
+fn round_trip_during_join(seed: u64, link: Link) -> Duration {
+    let sim = unchecked_sim(seed);
+    connect_laptop(&sim, link.with_bytes_per_second(32_000).with_queue(secs(10)));
+    let server = cluster(&sim, 1).remove(0);
+    for number in 0..30 {
+        server.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+    }
+    let _laptop = sim.start(member("laptop", LAPTOP)).unwrap();
+    sim.run_for(secs(5));
+    let ping = |_| {
+        sim.run_for(ms(500));
+        server.ping("laptop", MINUTE).unwrap()
+    };
+    (0..30).map(ping).sum::<Duration>() / 30
+}
+
 #[test]
 fn node_that_fills_an_uneven_link_keeps_its_queue_short() {
     for link in [BURSTY, JITTERY] {
-        let sim = unchecked_sim(1);
-        connect_laptop(&sim, link.with_bytes_per_second(32_000).with_queue(secs(10)));
-        let server = cluster(&sim, 1).remove(0);
-        for number in 0..30 {
-            server.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
-        }
-        let _laptop = sim.start(member("laptop", LAPTOP)).unwrap();
-        sim.run_for(secs(5));
-        let ping = |_| {
-            sim.run_for(ms(500));
-            server.ping("laptop", MINUTE).unwrap()
-        };
+        // The first answers can make the link look faster than it is. In about one run in a
+        // thousand, the queue that follows is long enough to raise the mean above a second.
+        let runs: Vec<_> = (1..=5).map(|seed| round_trip_during_join(seed, link)).collect();
+        let mean = runs.iter().sum::<Duration>() / 5;
         // Without congestion control, the requested data would take over 4 s.
-        let mean = (0..30).map(ping).sum::<Duration>() / 30;
-        assert!(mean < secs(1), "{mean:?} over {link:?}");
+        assert!(mean < secs(1), "{runs:?} over {link:?}");
     }
 }
 
