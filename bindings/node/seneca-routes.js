@@ -12,6 +12,7 @@ class Routes {
   #local = new Map()
   // The same for the patterns that other members can call. It is computed on demand.
   #pinnedCache
+  #pinnedIndex
   // The patterns that the cluster offers, including our own, by name.
   #offered = new Map()
   #offeredIndex = new PatternIndex()
@@ -26,6 +27,7 @@ class Routes {
   addLocal(pattern, action) {
     this.#local.set(pattern.name, { pattern, action })
     this.#pinnedCache = undefined
+    this.#pinnedIndex = undefined
   }
 
   /** The patterns to offer. The most specific comes first, so that no other stands in for it. */
@@ -65,16 +67,16 @@ class Routes {
   }
 
   /**
-   * The action for an incoming call, for which the agent has `chosen` a pattern. Seneca's router
-   * knows neither the pins nor which keys are data, so its choice, `local`, only counts if it is a
-   * more specific version that the agent has missed. That happens if it `isNew`, or if its glob
-   * matches a list or a very long text.
+   * The action for an incoming call: the one that the agent has chosen, or a more specific version
+   * that it has missed. That happens if a plugin has added it while the call was waiting, or if
+   * only Seneca's router, whose choice is `local`, matches it with a list or a very long text.
    */
-  actionFor(chosen, msg, local, isNew) {
-    const better = this.#pinned.get(local?.pattern)?.pattern
-    const isMissed = better && chosen.covers(better) && (isNew(better) || !better.matches(msg))
-    if (isMissed) return local
-    return this.#pinned.get(chosen.name)?.action
+  actionFor(route, msg, local) {
+    this.#pinnedIndex ??= new PatternIndex(this.toOffer())
+    const senecas = this.#pinned.get(local?.pattern)?.pattern ?? []
+    const matching = this.#pinnedIndex.matching(msg).concat(senecas).sort(precedence)
+    const best = matching.find((pattern) => mayRun(pattern, route)) ?? route.chosen
+    return this.#pinned.get(best.name)?.action
   }
 
   /**
@@ -131,6 +133,16 @@ class Routes {
     const [oldest] = this.#withdrawn.keys()
     if (this.#withdrawn.size > MAX_WITHDRAWN) this.#withdrawn.delete(oldest)
   }
+}
+
+/** Whether a pattern may stand in for the `chosen` one, by the rules of LINE_PROTOCOL.md. */
+function mayRun(pattern, { chosen, passed, patternKeys, pins }) {
+  if (!chosen.covers(pattern) || passed.some(({ name }) => name === pattern.name)) return false
+  // A pattern that covers all pins, if there are any, replaces the chosen one behind its pin.
+  const isOpen = pins.some((pin) => pin.covers(pattern)) || pins.every((pin) => pattern.covers(pin))
+  if (!isOpen) return false
+  const needsData = patternKeys && pattern.pairs.some(({ key }) => !patternKeys.includes(key))
+  return !needsData || patternKeys.every((key) => Object.hasOwn(pattern.fields, key))
 }
 
 module.exports = { Routes }

@@ -3,7 +3,7 @@
 
 const { setImmediate: nextTurn, setTimeout: sleep } = require('node:timers/promises')
 const { connectAgent, spawnAgent } = require('./agent')
-const { Calls, OutgoingCall, TOO_LATE } = require('./calls')
+const { Calls, OutgoingCall, TOO_LATE, attempt } = require('./calls')
 const { currentCall, runFor } = require('./context')
 const { checkOptions, refused } = require('./errors')
 const { Link } = require('./link')
@@ -77,8 +77,6 @@ class Member {
   #backOff = MIN_BACK_OFF_MS
   // The names of the patterns that were sent to the current agent.
   #offered = new Set()
-  // When an agent first confirmed each of them.
-  #confirmedAt = new Map()
   #isOfferDue = false
   // The patterns that the cluster offers, by the agent's spelling.
   #parsed = new Map()
@@ -355,7 +353,7 @@ class Member {
       if (this.#offered.has(name)) continue
       this.#offered.add(name)
       if (isObserver) requests.push(agent.request('set', { key: OBSERVED + name, value: true }))
-      requests.push(agent.serve(fields).then(() => this.#confirm(name)))
+      requests.push(agent.serve(fields))
     }
     await Promise.all(requests)
     if (!this.#control || requests.length === 0) return
@@ -364,10 +362,6 @@ class Member {
     throw new Error(
       `other members cannot call the agent at ${this.#control}; start it with --listen`,
     )
-  }
-
-  #confirm(name) {
-    if (!this.#confirmedAt.has(name)) this.#confirmedAt.set(name, performance.now())
   }
 
   #answer(event) {
@@ -392,7 +386,8 @@ class Member {
     }
   }
 
-  #runAction({ pattern, message, custom, transaction }, call, done) {
+  #runAction(event, call, done) {
+    const { message, custom, transaction } = event
     const { clean } = this.#seneca.util
     const options = {
       ...(custom && { custom$: custom }),
@@ -403,8 +398,7 @@ class Member {
     delete message.__proto__
     // The handler's own messages inherit this field, so they still run while Seneca closes.
     const seneca = this.#seneca.delegate({ closing$: true })
-    const chosen = this.#parsed.get(pattern) ?? this.#patternOf(pattern)
-    seneca[INCOMING] = { call, chosen, arrivedAt: performance.now() }
+    seneca[INCOMING] = { call, route: this.#routeOf(event) }
     // An entity makes its own calls through this delegate, and those are routed as usual.
     const nested = seneca.make$ ? seneca.delegate({ tx$: transaction }) : seneca
     const msg = { ...reviveEntities(nested, clean(message)), ...options }
@@ -414,6 +408,14 @@ class Member {
     } finally {
       starting = undefined
     }
+  }
+
+  /** The pattern that the agent has chosen for a call, and what has restricted its choice. */
+  #routeOf({ pattern, passed = [], pattern_keys: patternKeys, pins = [] }) {
+    const parse = (text) => this.#parsed.get(text) ?? this.#patternOf(text)
+    // A pattern that Seneca cannot parse isn't about any of its actions.
+    const parseAll = (texts) => texts.flatMap((text) => attempt(() => parse(text)) ?? [])
+    return { chosen: parse(pattern), passed: parseAll(passed), patternKeys, pins: parseAll(pins) }
   }
 
   // Actions of other members
@@ -493,12 +495,8 @@ class Member {
 
   /** The action for a message: the `local` one, unless another member's may be more specific. */
   #choose(seneca, msg, local) {
-    if (Object.hasOwn(seneca, INCOMING)) {
-      // Plugins may have added actions while the call was waiting for them to load.
-      const { chosen, arrivedAt } = seneca[INCOMING]
-      const isNew = ({ name }) => (this.#confirmedAt.get(name) ?? Infinity) > arrivedAt
-      return this.#routes.actionFor(chosen, msg, local, isNew)
-    }
+    if (Object.hasOwn(seneca, INCOMING))
+      return this.#routes.actionFor(seneca[INCOMING].route, msg, local)
     if (staysLocal(seneca, msg)) return local
     const remote = this.#routes.remoteFor(msg, local)
     if (local && !remote) this.#warnIfDiverted(local)

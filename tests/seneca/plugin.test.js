@@ -177,6 +177,7 @@ test('data from other kinds of callers is only data, and errors do not quote it'
   const actions = {
     'role:api,cmd:order': (_, __, meta) => ({ ran: 'order', ...meta.custom }),
     'role:api,admin:reset': () => ({ ran: 'reset' }),
+    'role:api': () => ({ ran: 'api' }),
     'role:api,cmd:text': ({ password }) => password,
     'role:api,cmd:nest': ({ password }, instance) => act(instance, { role: 'none', password }),
   }
@@ -187,6 +188,9 @@ test('data from other kinds of callers is only data, and errors do not quote it'
   const hostile = { admin: 'reset', custom$: { user: 'admin' } }
   for (const data of [hostile, { ['__proto__']: hostile }])
     assert.deepEqual(await node.act('role:api,cmd:order', data), { ran: 'order' })
+  // Seneca's router takes a list for its only element.
+  for (const admin of ['reset', ['reset']])
+    assert.deepEqual(await node.act('role:api,cmd:other', { admin }), { ran: 'api' })
   for (const cmd of ['text', 'nest']) {
     const call = node.act({ role: 'api', cmd }, { password: 'hunter2' })
     await assert.rejects(call, ({ message, details }) => !JSON.stringify([message, details]).includes('hunter2'))

@@ -5,7 +5,7 @@ const assert = require('node:assert/strict')
 const { join } = require('node:path')
 const { test } = require('node:test')
 const Gossip = require('../../bindings/node')
-const { FAST, act, close, fails, folder, member, pair, seneca, startAgent, until } = require('./support')
+const { FAST, TIMEOUT_MS, act, add, close, fails, folder, member, pair, seneca, startAgent, until } = require('./support')
 
 const CALM = [...FAST, '--detector-tolerance', '100']
 
@@ -126,10 +126,11 @@ test('a guard gets the calls that only Seneca can match with its glob', async ()
     assert.deepEqual(await client.act({ cmd: 'read', path }), ['guard'])
 })
 
-test('a guard gets a call that has waited for its plugin to load', async (t) => {
+test('a guard gets the calls that have waited for its plugin to load', async (t) => {
   const { server, client } = await pair('cmd:read', { 'cmd:read': () => ['open'] })
   const observer = await Gossip.start({ seed: server.addr })
   t.after(() => observer.close())
+  await Promise.all([client.act('cmd:read'), observer.waitFor('cmd:read', { timeout: TIMEOUT_MS })])
   let finish
   server.instance.use(function database() {
     this.add('init:database', (_, reply) => (finish = reply))
@@ -138,11 +139,50 @@ test('a guard gets a call that has waited for its plugin to load', async (t) => 
     this.add('cmd:read,path:secret', (_, reply) => reply(['guard']))
   })
   await until('it is loading', () => finish)
-  const call = client.act('cmd:read,path:secret')
-  // This returns once the server's agent has a later message.
+  // Long messages spread out, so that some wait in Seneca, and others in the server's agent.
+  const msg = { cmd: 'read', path: 'secret', padding: 'x'.repeat(100_000) }
+  const calls = Array.from({ length: 60 }, () => client.act(msg))
+  // This returns once the first of them are likely to have arrived.
   await observer.tellAll('cmd:read')
   finish()
-  assert.deepEqual(await call, ['guard'])
+  assert.deepEqual(new Set((await Promise.all(calls)).flat()), new Set(['guard']))
+})
+
+test("data and the agent's pins restrict the actions that load while a call waits", async (t) => {
+  const control = join(folder, 'pinned')
+  const agent = await startAgent('--listen', '127.0.0.1:0', '--control', control, '--pin', 'role:shop,v:1')
+  const ran = []
+  const recording = (...patterns) => Object.fromEntries(patterns.map((it) => [it, () => void ran.push(it)]))
+  const server = await member({ pin: 'role:shop', control }, recording('role:shop'))
+  const caller = await Gossip.start({ seed: agent.peer })
+  t.after(() => caller.close())
+  await caller.waitFor('role:shop,v:1', { timeout: TIMEOUT_MS })
+  let finish
+  server.instance.use(function database() {
+    this.add('init:database', (_, reply) => (finish = reply))
+  })
+  server.instance.use(function shop() {
+    add(this, recording('admin:reset,role:shop,v:1', 'cmd:erase,role:shop', 'cmd:order,role:shop,v:1'))
+  })
+  await until('it is loading', () => finish)
+  // Each of these returns once the agent has routed the message.
+  await caller.tellAll('role:shop,v:1,cmd:erase')
+  await caller.tellAll('role:shop,v:1,cmd:order', { admin: 'reset' })
+  finish()
+  await until('both have run', () => ran.length === 2)
+  assert.deepEqual(ran.sort(), ['cmd:order,role:shop,v:1', 'role:shop'])
+})
+
+test('an action that is more general than one of two pins stays private', async () => {
+  const control = join(folder, 'two-pins')
+  const pins = ['--pin', 'role:p,cmd:x', '--pin', 'role:p,y:1,z:1']
+  const agent = await startAgent('--listen', '127.0.0.1:0', '--control', control, ...pins)
+  // The second pin calls `role:p,y:1`, so nothing exposes `role:p,z:1`.
+  await member({ pin: 'role:p', control }, { 'role:p,y:1': () => ['other'] })
+  await member({ pin: 'role:p', control }, { 'role:p': () => ['general'], 'role:p,z:1': () => ['private'] })
+  const client = await member({ seeds: [agent.peer], wait: TIMEOUT_MS })
+  await until('it is offered', () => client.instance.has('role:p,cmd:x'))
+  assert.deepEqual(await client.act('role:p,cmd:x,y:1,z:1'), ['general'])
 })
 
 test('unpinned hooks override a remote action, and fail once it has gone', async () => {

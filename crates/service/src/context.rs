@@ -1,9 +1,11 @@
 //! The context that travels with a call, and with any calls that its handler makes.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use serde::Serialize;
 use serde_json::Value;
 
 use crate::message::Message;
@@ -35,6 +37,8 @@ pub(super) struct Metadata {
     pub(super) passed_here: Vec<Pattern>,
     /// The keys of the message that came from the caller's pattern, if the others are data.
     pub(super) pattern_keys: Option<Arc<[String]>>,
+    /// The pins that have let a remote call in. This never goes on the wire.
+    pub(super) pins: Vec<Pattern>,
     /// Whether the caller has chosen a pattern rather than a member, and so looks for another
     /// provider if the pattern is vacant here.
     pub(super) is_routed: bool,
@@ -44,6 +48,18 @@ pub(super) struct Metadata {
     pub(super) detached_depth: u8,
     /// This never goes on the wire.
     pub(super) waiter: Waiter,
+}
+
+/// What keeps a call from some of the more specific versions of its action. An application with a
+/// router of its own needs this for the actions that it has added since the call was routed.
+#[derive(Serialize)]
+pub(super) struct Restrictions<'a> {
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    passed: BTreeSet<&'a Pattern>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pattern_keys: Option<&'a [String]>,
+    #[serde(skip_serializing_if = "<[Pattern]>::is_empty")]
+    pins: &'a [Pattern],
 }
 
 /// Who waits for a handler's result.
@@ -199,6 +215,18 @@ impl Context {
         self.inner.metadata.pattern_keys.clone()
     }
 
+    /// Leaves out the restrictions that every version of the action meets anyway.
+    pub(super) fn restrictions(&self) -> Restrictions<'_> {
+        let Metadata { passed, passed_here, pattern_keys, pins, .. } = &self.inner.metadata;
+        let own = &self.inner.own;
+        let lacks = |key: &String| own.pairs().all(|(own_key, _)| own_key != key);
+        Restrictions {
+            passed: passed.iter().chain(passed_here).collect(),
+            pattern_keys: pattern_keys.as_deref().filter(|keys| keys.iter().any(lacks)),
+            pins: if pins.iter().any(|pin| own.is_within(pin)) { &[] } else { pins },
+        }
+    }
+
     pub(super) fn message(&self) -> &str {
         &self.inner.message
     }
@@ -216,7 +244,7 @@ impl Context {
 
     /// The metadata of the same call when the handler passes it on to the next best action.
     pub(super) fn for_prior(&self) -> Metadata {
-        self.inner.metadata.clone()
+        Metadata { pins: Vec::new(), ..self.inner.metadata.clone() }
     }
 
     /// Returns the call's ID, which is unique in this process and fits in a JavaScript number.

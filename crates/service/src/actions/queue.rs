@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 
 use crate::actions::Delivery;
 use crate::config::with_time_to_answer;
-use crate::context::Context;
+use crate::context::{Context, Restrictions};
 use crate::error::{Failure, code};
 use crate::lock::{Condvar, Mutex, MutexGuard};
 use crate::logging::{SLOW, log_limited};
@@ -29,7 +29,8 @@ pub(crate) type Answer = Result<Box<RawValue>, Failure>;
 ///
 /// It serializes to the fields `call` (the ID), `pattern`, `message`, `timeout_ms`, `deadline_ms`
 /// (Unix time on this host's clock), `transaction` and, unless it is empty, `custom`. A call that
-/// can't fail over during a stop also has `must_run`.
+/// can't fail over during a stop also has `must_run`. One that may not go to every more specific
+/// pattern has `passed`, `pattern_keys` or `pins`, as in the agent's line protocol.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct IncomingCall {
@@ -53,6 +54,8 @@ impl Serialize for IncomingCall {
             custom: Message,
             #[serde(skip_serializing_if = "std::ops::Not::not")]
             must_run: bool,
+            #[serde(flatten)]
+            restrictions: Restrictions<'a>,
         }
         let IncomingCall { message, context } = self;
         // Read the wall clock first, so that a pause in between can't extend the deadline.
@@ -67,6 +70,7 @@ impl Serialize for IncomingCall {
             transaction: context.transaction(),
             custom: context.custom(),
             must_run: context.must_run(),
+            restrictions: context.restrictions(),
         };
         form.serialize(serializer)
     }

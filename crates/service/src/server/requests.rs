@@ -279,6 +279,8 @@ impl<'a> Requests<'a> {
         }
         let fields = fields.with_pattern_keys(metadata.pattern_keys.clone());
         metadata.is_routed = chosen.is_some();
+        let pins = runtime.config.pins.iter();
+        metadata.pins = pins.filter(|pin| pin.matches_fields(&fields)).cloned().collect();
         let not_found = || ActError::NotFound { message: fields.shown() };
         let is_open = |pattern: &_| runtime.is_open_to_others(pattern, &fields);
         let targets = if request.mode.is_for_all() {

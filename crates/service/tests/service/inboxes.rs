@@ -4,10 +4,10 @@ use std::sync::{Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use grapevine_service::{Context, Service};
-use serde_json::Value;
+use grapevine_service::{Context, Inbox, Service};
+use serde_json::{Value, json};
 
-use crate::harness::{LONG, with_others};
+use crate::harness::{LONG, caller_and_provider, finds, server, with_others};
 
 #[test]
 fn dropped_inbox_leaves_the_handler_that_replaced_it() {
@@ -78,4 +78,46 @@ fn handler_with_parallel_nested_calls_frees_only_one_worker() {
         assert_eq!(third.unwrap_err().code(), "action_timeout");
     });
     drop(may_end);
+}
+
+/// The pattern of the next call, and what keeps it from more specific ones.
+fn route_of_next(inbox: &Inbox) -> Value {
+    let mut call = serde_json::to_value(inbox.recv_timeout(LONG).unwrap()).unwrap();
+    let fields = ["pattern", "passed", "pattern_keys", "pins"];
+    call.as_object_mut().unwrap().retain(|key, _| fields.contains(&key.as_str()));
+    call
+}
+
+#[test]
+fn call_names_the_pins_and_the_keys_that_its_action_lacks() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server().pin("role:api,v:1").pin("role:api,v:2"));
+    let inbox = provider.inbox(8);
+    for pattern in ["role:api", "cmd:add,role:api,v:1"] {
+        inbox.add(pattern, None).unwrap();
+    }
+    finds(&caller, "cmd:add,role:api,v:1");
+    caller.call(("role:api,v:1", json!({"n": 1}))).tell().unwrap();
+    let general =
+        json!({"pattern": "role:api", "pattern_keys": ["role", "v"], "pins": ["role:api,v:1"]});
+    assert_eq!(route_of_next(&inbox), general);
+    caller.call(("cmd:add,role:api,v:1", json!({"n": 1}))).tell().unwrap();
+    assert_eq!(route_of_next(&inbox), json!({"pattern": "cmd:add,role:api,v:1"}));
+}
+
+#[test]
+fn call_names_the_patterns_that_have_passed_it_on() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server().pin("cmd:read,path:secret"));
+    let inbox = provider.inbox(8);
+    for pattern in ["cmd:read", "cmd:read,path:secret"] {
+        inbox.add(pattern, None).unwrap();
+    }
+    finds(&caller, "cmd:read,path:secret");
+    caller.call("cmd:read,path:secret").tell().unwrap();
+    let guard = inbox.recv_timeout(LONG).unwrap().context;
+    provider.call("cmd:read,path:secret").context(&guard).prior().tell().unwrap();
+    // Pins don't restrict a handler's own calls.
+    let prior = json!({"pattern": "cmd:read", "passed": ["cmd:read,path:secret"]});
+    assert_eq!(route_of_next(&inbox), prior);
 }
