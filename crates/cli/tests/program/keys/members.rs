@@ -1,16 +1,17 @@
 //! Nodes with a missing or wrong encryption key learn nothing, and the cluster doesn't list them.
 
-use grapevine::keyring::Encryption;
+use grapevine::keyring::{Encryption, SecretKey};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{Cluster, key_file, new_key, refused, ring};
+use super::{Cluster, key_file, refused, ring};
 use crate::harness::{Agent, until};
 
 #[test]
 #[ignore = "slow"]
 fn nodes_without_the_key_stay_alone() {
-    let (key, other) = (new_key(), new_key());
+    // Random keys could share the one byte of their IDs that a datagram carries.
+    let [key, other] = [1, 2].map(|byte| SecretKey::from_bytes(&[byte; 32]));
     let mut cluster = Cluster::start(3, Some(&ring(&[&key], Encryption::Require)));
     let folder = TempDir::new().unwrap();
     let file = key_file(&folder, "other", &ring(&[&other], Encryption::Require))
