@@ -123,7 +123,7 @@ def test_only_messages_wait_behind_messages(agent, other, is_attached):
 
 
 @pytest.mark.parametrize("fork", ["os.fork", "ctypes.PyDLL(None).fork"])
-def test_forked_worker_reads_and_is_told_about_its_streams(agent, other, program, fork):
+def test_fork_logs_nothing_and_leaves_streams_with_the_parent(agent, other, program, fork):
     other.shared["k"] = "value"
     source = f"""
     import ctypes, grapevine, logging, os, signal, sys, time
@@ -139,8 +139,7 @@ def test_forked_worker_reads_and_is_told_about_its_streams(agent, other, program
         os._exit(0)
     os.wait()
     """
-    warning, *rest = program(source, agent.control).communicate(timeout=LONG)[0].splitlines()
-    assert "before a fork" in warning and rest == ["value", "forked"]
+    assert program(source, agent.control).communicate(timeout=LONG)[0] == "value\nforked\n"
 
 
 def test_exit_is_clean_beside_daemon_threads(program):

@@ -26,9 +26,6 @@ not_for_children: weakref.WeakSet[Any] = weakref.WeakSet()
 # child may be about to run a command. It could wait forever for a lock that the parent held, and
 # under gevent the application's greenlets would run a second time.
 in_child: list[Callable[[], None]] = []
-# What may do those things. It runs in the parent, unless the fork bypasses Python's hooks. It then
-# runs when the child uses a node.
-on_fork: list[Callable[[], None]] = []
 
 _process = os.getpid()
 # One for each process, because the parent's lock may have been held during the fork.
@@ -43,7 +40,7 @@ _delaying: dict[object, int] = {}
 def notice_fork() -> None:
     """Call this before you use anything that depends on a thread. uWSGI forks without telling."""
     if _process != os.getpid():
-        _clean_up([*on_fork, *in_child])
+        _clean_up()
 
 
 def unshared(opened: socket.socket) -> socket.socket:
@@ -106,7 +103,7 @@ def check_thread_is_safe() -> None:
         raise reported("forked", text, not_run=True)
 
 
-def _clean_up(callbacks: list[Callable[[], None]]) -> None:
+def _clean_up() -> None:
     global _process, _is_cleaning_up
     with _locks.setdefault(os.getpid(), threading.RLock()):
         if _process == os.getpid() or _is_cleaning_up:
@@ -118,7 +115,7 @@ def _clean_up(callbacks: list[Callable[[], None]]) -> None:
             _close_inherited_sockets()
             for inherited in list(not_for_children):
                 inherited.abandon()
-            for callback in callbacks:
+            for callback in in_child:
                 callback()
         finally:
             _process = os.getpid()
@@ -137,8 +134,7 @@ def _close_inherited_sockets() -> None:
 
 
 def _before_fork() -> None:
-    for callback in on_fork:
-        callback()
+    """This must not log, because the hooks of logging libraries may already hold their locks."""
     _forking.add(threading.get_ident())
     wait_for_threads()
 
@@ -147,9 +143,5 @@ def _after_fork() -> None:
     _forking.discard(threading.get_ident())
 
 
-def _in_child() -> None:
-    _clean_up(in_child)
-
-
 # These run in reverse order before a fork, and ours must not wait while `logging` holds its lock.
-os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_in_child)
+os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=notice_fork)

@@ -695,28 +695,11 @@ _wait_for_threads: Callable[[], None] = getattr(threading, "_shutdown", lambda: 
 setattr(threading, "_shutdown", _leave_at_exit_of_worker)
 
 
-def _warn_of_streams() -> None:
-    global _has_warned_of_streams
-    opened = [it for node in list(_open) for it in list(node._opened)]
-    if _has_warned_of_streams or all(isinstance(it, Calls) or it._is_closed for it in opened):
-        return
-    _has_warned_of_streams = True
-    log.warning(
-        "a watch or subscription that is opened before a fork delivers nothing to the child; "
-        "unless the child just runs a command, open it in each worker instead, for example in "
-        "gunicorn's `post_worker_init`, uWSGI's `postfork` or Celery's `worker_process_init`"
-    )
-
-
 def _in_child() -> None:
-    global _has_warned_of_streams
-    _has_warned_of_streams = False
     for node in list(_open):
         node._opened.clear()
         if not isinstance(node._member, _agent.Agent):
             _open.discard(node)
 
 
-_has_warned_of_streams = False
-_forks.on_fork.append(_warn_of_streams)
 _forks.in_child.append(_in_child)
