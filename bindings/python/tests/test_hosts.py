@@ -240,3 +240,43 @@ def test_debug_lines_reach_the_logger_of_their_subject(program, other):
     )
     lines = host.communicate(timeout=LONG)[0].splitlines()
     assert {line for line in lines if "DEBUG" in line} == {"DEBUG grapevine.join"}
+
+
+def test_log_handler_can_use_the_node_that_warns(program, agent):
+    source = """
+    import grapevine, logging, signal, sys
+    class Handler(logging.Handler):
+        def emit(self, record):
+            node["warning"] = record.getMessage()
+            print(node["warning"])
+    logging.basicConfig(handlers=[Handler()])
+    node = grapevine.attach(sys.argv[1], 30)
+    node["notes"] = "x" * 2000
+    signal.alarm(30)
+    input("ready\\n")
+    """
+    host = program(source, agent.control)
+    host.stdout.readline()
+    agent.crash()
+    agent.start("--limits-value-bytes", "1000")
+    assert host.stdout.readline().startswith("cannot restore `notes`")
+
+
+@pytest.mark.parametrize("waiting", ["node.members()", "node.act('a:1')", "changes.next(None)"])
+def test_finalizer_cannot_hang_a_connection(program, agent, waiting):
+    source = f"""
+    import gc, grapevine, sys, threading
+    node = grapevine.attach(sys.argv[1], 30)
+    changes = node.watch("none")
+    has_raised = threading.Event()
+    def finalize(*_):
+        if threading.current_thread().name == "grapevine" and not has_raised.is_set():
+            try: {waiting}
+            except RuntimeError: has_raised.set()
+    gc.callbacks.append(finalize)
+    gc.set_threshold(1)
+    while not has_raised.is_set():
+        node.members()
+    print(node.members() != [])
+    """
+    assert program(source, agent.control).communicate(timeout=LONG)[0] == "True\n"

@@ -576,8 +576,9 @@ class Agent:
     def on_note(self, reply: Any) -> None:
         for key in reply.get("dropped", ()):
             self._own.pop(key, None)
-        for failed in reply.get("failed", ()):
-            log.warning("cannot restore `%s`: %s", failed["key"], failed["error"]["message"])
+        if failed := reply.get("failed"):
+            problems = (f"`{it['key']}`: {it['error']['message']}" for it in failed)
+            log.warn_soon("cannot restore %s", "; ".join(problems))
 
     def on_health(self, reply: Any) -> None:
         self._call_timeout = reply["call_timeout_ms"] / 1000
@@ -888,7 +889,7 @@ class Agent:
             try:
                 request.take()
             except Error as error:
-                log.warning("cannot announce `%s`: %s", key, error)
+                log.warn_soon("cannot announce `%s`: %s", key, error)
 
         text = fields("announce", {"value": value}, key=key)
         request = self._write_request(text, [(key, value)], None, is_announced=True)

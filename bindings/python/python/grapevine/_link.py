@@ -25,7 +25,7 @@ from ._log import log
 from ._native import check_control
 from ._types import Error, error_of, reported
 from ._values import dumps, loads
-from ._waiting import STEP, Reply, start_thread
+from ._waiting import STEP, Reply, never_waiting, start_thread
 
 # The delay between connection attempts.
 RETRY = 0.05
@@ -280,6 +280,7 @@ class Link:
             self._disconnect(error)
         self._expire(now)
 
+    @never_waiting()
     def _run(self) -> None:
         try:
             while not self._ended:
@@ -435,7 +436,7 @@ class Link:
 
     def _refused(self, error: Error) -> None:
         if error.text != self._last_refusal:
-            log.warning("the agent has refused a request: %s", error.text)
+            log.warn_soon("the agent has refused a request: %s", error.text)
         self._last_refusal = error.text
         if error.code == "too_many_connections":
             self._refuse_all(error.code, error.text)
@@ -452,7 +453,7 @@ class Link:
     def _reject(self, line: bytearray, connection: Connection, text: str) -> None:
         start = LINE_START.match(line)
         if not start:
-            log.warning("a line from the agent was skipped: %s", text)
+            log.warn_soon("a line from the agent was skipped: %s", text)
         elif start[1] == b"call":
             error = {"code": "invalid_message", "message": text, "not_run": True}
             connection.notes.append(fields("reply", call=int(start[2]), error=error))

@@ -19,6 +19,8 @@ PATIENCE = 1.0
 FLUSH_STEP = 0.02
 # More than the library queues, so that a flush gets everything but still ends.
 MAX_BATCH = 2048
+# Each warning that waits for a stuck log handler takes a thread, so further ones are dropped.
+MAX_UNWRITTEN = 128
 
 
 class Log:
@@ -41,6 +43,8 @@ class Log:
         """Warns from another thread, because a handler may use the node, which needs this one."""
         if is_before_uwsgi_fork():
             return self.warning(text, *arguments)
+        if len(self._unwritten) >= MAX_UNWRITTEN:
+            return
 
         def warn() -> None:
             try:
