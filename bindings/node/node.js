@@ -136,7 +136,7 @@ class Node extends EventEmitter {
         return isAttached && !(isRefused && isAttachWaiting)
       },
     })
-    this.#link.ended.then((problem) => this.#emit('close', this.#leaving ? undefined : problem))
+    this.#link.ended.then((problem) => this.#reportClose(this.#leaving ? undefined : problem))
   }
 
   static async open({ signal, ...options }) {
@@ -516,6 +516,18 @@ class Node extends EventEmitter {
       // If a spawned agent has exited, `close` reports that.
       if (this.#isAttached || !TEMPORARY.includes(error.code)) this.#emit('error', error)
     }
+  }
+
+  #reportClose(problem) {
+    // Until the node has an address, `start` or `attach` reports the problem.
+    if (problem && this.addr && this.listenerCount('close') === 0) {
+      process.emitWarning(
+        `${problem.message}; this process is no longer in the cluster, so listen for the node's ` +
+          '`close` event, and exit or start another node',
+        { code: 'GRAPEVINE_AGENT_ENDED' },
+      )
+    }
+    this.#emit('close', problem)
   }
 
   #emit(name, argument) {

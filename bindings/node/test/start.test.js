@@ -87,6 +87,22 @@ test('a started node whose agent is killed reports that, and leaves no files', a
   assert.deepEqual(fs.readdirSync(temporary), [])
 })
 
+test('the death of an agent causes a warning unless somebody listens for it', async (t) => {
+  const program = join(folder(), 'program')
+  fs.writeFileSync(program, `#!/bin/sh\nexec "$GRAPEVINE" "$@" --set pid=$$\n`, { mode: 0o755 })
+  const { mock } = t.mock.method(process, 'emitWarning', () => {})
+  const heard = await start(t, { program })
+  const closed = new Promise((resolve) => heard.once('close', resolve))
+  process.kill(await heard.get('pid'), 'SIGKILL')
+  await closed
+  await (await start(t)).close()
+  assert.equal(mock.callCount(), 0)
+  const unheard = await start(t, { program })
+  process.kill(await unheard.get('pid'), 'SIGKILL')
+  await until('it warns', () => mock.callCount() === 1)
+  assert.match(mock.calls[0].arguments[0], /SIGKILL.*no longer in the cluster/)
+})
+
 test('attach finds the agent as the program does', async (t) => {
   const [runtime, temporary] = [folder(), folder()]
   const fallback = join(temporary, `grapevine-${process.getuid()}`)

@@ -835,8 +835,8 @@ pub struct AgentArgs {
     /// closed.
     #[arg(long)]
     pub stdio: bool,
-    /// With --stdio, keep running on SIGTERM, SIGINT and SIGHUP, and stop only when the parent
-    /// process does.
+    /// With --stdio, keep running on SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1 and SIGUSR2, and
+    /// stop only when the parent process does.
     #[arg(long, requires = "stdio")]
     pub follow_parent: bool,
     /// Serve metrics, a health check and a status web page at this address, such as 127.0.0.1:9100.

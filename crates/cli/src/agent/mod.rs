@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Sender, bounded, never, select};
 use grapevine::{Builder, Error, EventFilter, EventKind, Node, Subscription};
 use grapevine_service::{Service, json};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
 use crate::agent::configuration::Configuration;
@@ -51,6 +51,8 @@ const MAX_LEAVE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// Signals within this time count as one.
 const SAME_SIGNAL: Duration = Duration::from_millis(250);
+/// Only the parent knows what these mean, so they are no sign that it is about to stop.
+const PARENTS_SIGNALS: [i32; 3] = [SIGQUIT, SIGUSR1, SIGUSR2];
 
 /// The agent subscribes before its node starts, because a seed on the same network answers within a
 /// millisecond.
@@ -227,9 +229,18 @@ fn watch_signals(on_signal: OnSignal, reload: Sender<()>, commands: [Groups; 2])
     // The terminal can only be opened before it is closed. `nohup` makes a process ignore SIGHUP.
     let hangup_ends = File::open("/dev/tty").is_ok() && !is_ignored(SIGHUP);
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
+    if let OnSignal::Note(_) = on_signal {
+        // Catch these rather than ignoring them, which the agent's commands would inherit.
+        for signal in PARENTS_SIGNALS {
+            signals.add_signal(signal)?;
+        }
+    }
     thread::Builder::new().name("signals".to_owned()).spawn(move || {
         let mut ending: Option<Instant> = None;
         for signal in signals.forever() {
+            if PARENTS_SIGNALS.contains(&signal) {
+                continue;
+            }
             if signal == SIGHUP && !hangup_ends {
                 // If the channel is full, a reload is already pending.
                 let _ = reload.try_send(());

@@ -95,7 +95,8 @@ fn calls_that_wait_for_a_job_fail_over() {
 #[test]
 fn agent_that_follows_its_parent_outlasts_signals() {
     let mut agent = Agent::start(&["--stdio", "--follow-parent"]);
-    for signal in [Signal::TERM, Signal::INT, Signal::HUP, Signal::TERM] {
+    let others = [Signal::QUIT, Signal::USR1, Signal::USR2];
+    for signal in [Signal::TERM, Signal::INT, Signal::HUP, Signal::TERM].into_iter().chain(others) {
         agent.process.signal(signal);
         // Signals at nearly the same time would count as one.
         thread::sleep(Duration::from_millis(150));
@@ -117,6 +118,11 @@ fn parent_that_crashes_after_a_reload_has_failed() {
         return;
     }
     assert_state_after_parent_dies(Signal::HUP, "failed");
+}
+
+#[test]
+fn parent_that_crashes_after_a_signal_of_its_own_has_failed() {
+    assert_state_after_parent_dies(Signal::USR1, "failed");
 }
 
 fn assert_state_after_parent_dies(signal_to_agent: Signal, state: &str) {
