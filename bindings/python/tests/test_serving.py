@@ -210,6 +210,12 @@ def test_calls_to_all_reach_every_handler(node, other):
     assert code_of(node.act_all, "cmd:none") == "act_not_found"
 
 
+def test_call_to_all_runs_only_the_most_specific_pattern(node):
+    node.serve("cmd:tax", lambda call: ["general"])
+    node.serve("cmd:tax,country:de", lambda call: ["german"])
+    assert [it.result for it in node.act_all("cmd:tax,country:de")] == [["german"]]
+
+
 def test_leaving_runs_accepted_messages_and_their_nested_calls(node, other):
     done = []
 

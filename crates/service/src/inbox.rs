@@ -30,7 +30,8 @@ const MAX_LINGER: Duration = Duration::from_secs(60);
 /// A queue of incoming calls, as an alternative to handlers for event loops and language bindings.
 ///
 /// Several inboxes may serve one pattern. Each call then goes to the least busy one, and a
-/// [call to all](crate::Call::tell_all) goes to each of them.
+/// [call to all](crate::Call::tell_all) goes to each of them, unless another of the service's
+/// handlers or inboxes has a more specific pattern.
 ///
 /// Dropping an inbox withdraws its actions. Unread calls then fail over to another provider, or
 /// fail with `withdrawn`. Calls that were read but not answered may have run, so they fail with
@@ -172,7 +173,7 @@ impl Inbox {
     /// During that time, calls go to the pattern's other providers, or else wait for a new inbox, so
     /// a server can replace its workers without failing them.
     pub fn withdraw(&self, pattern: Option<&Pattern>, linger: Duration) {
-        let drains = pattern.is_none() && self.queue.has_worker_id();
+        let drains = pattern.is_none() && self.queue.worker().is_some();
         self.leave_groups(pattern, linger, if drains { Keep::OwnCalls } else { Keep::Nothing });
     }
 

@@ -22,6 +22,10 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
+    pub(crate) fn id(&self) -> Option<u64> {
+        self.queue.worker()
+    }
+
     /// Answers a call to all. No other inbox can stand in for this one, so the call waits for room.
     pub(crate) fn handle_for_all(&self, delivery: &mut Delivery<'_>) -> Outcome {
         self.handle(delivery, IfFull::Wait)

@@ -3,6 +3,7 @@
 pub(crate) mod group;
 pub(crate) mod queue;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -226,15 +227,16 @@ impl Actions {
         self.ranked(None, message, passed).next()
     }
 
-    /// Finds the receivers of a call to all: the most specific handler, plus every inbox under its
-    /// most specific pattern. Each inbox represents an application, so it gets the message once.
+    /// Finds the receivers of a call to all: whatever serves each application's most specific
+    /// pattern. Handlers, and inboxes without a worker ID, belong to the embedding application.
     pub(crate) fn find_all(
         &self,
         message: &impl Compared,
         passed: &[Pattern],
         is_open: impl Fn(&Pattern) -> bool,
     ) -> Vec<Target> {
-        let mut targets: Vec<Target> = Vec::new();
+        let mut targets = Vec::new();
+        let mut best_by_worker = BTreeMap::new();
         let open = self.ranked(None, message, passed).filter(|target| is_open(&target.pattern));
         for Target { pattern, action, .. } in open {
             let workers = match &action.kind {
@@ -242,7 +244,8 @@ impl Actions {
                 Kind::Inboxes(group) => group.workers().into_iter().map(Some).collect(),
             };
             for worker in workers {
-                if !targets.iter().any(|target| target.worker == worker) {
+                let id = worker.as_ref().and_then(Worker::id);
+                if *best_by_worker.entry(id).or_insert_with(|| pattern.clone()) == pattern {
                     let pattern = pattern.clone();
                     targets.push(Target {
                         pattern,

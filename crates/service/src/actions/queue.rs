@@ -137,8 +137,8 @@ impl Queue {
         caller.is_some() && caller == self.worker
     }
 
-    pub(crate) fn has_worker_id(&self) -> bool {
-        self.worker.is_some()
+    pub(crate) fn worker(&self) -> Option<u64> {
+        self.worker
     }
 
     /// Returns the number of unanswered calls.

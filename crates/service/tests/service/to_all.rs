@@ -1,5 +1,6 @@
 //! Calls and messages to all, with several workers behind one provider.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use grapevine_service::{ActError, Failure, Inbox, Service};
@@ -12,7 +13,8 @@ use crate::harness::{
 };
 
 fn worker(service: &Service, capacity: usize, patterns: &[&str]) -> Inbox {
-    let inbox = service.inbox(capacity);
+    static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+    let inbox = service.worker_inbox(capacity, NEXT_ID.fetch_add(1, Ordering::Relaxed));
     for pattern in patterns {
         inbox.add(*pattern, None).unwrap();
     }
@@ -44,6 +46,22 @@ fn each_worker_gets_a_message_once_whatever_patterns_it_serves() {
     for worker in &workers {
         assert_eq!(worker.waiting(), 1);
     }
+}
+
+#[test]
+fn an_application_with_an_inbox_per_pattern_runs_only_the_most_specific_pattern() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    let mut inboxes = Vec::new();
+    for pattern in ["a:1", "a:1,b:1", "a:1,b:1"] {
+        for inbox in [provider.inbox(8), provider.worker_inbox(8, 1)] {
+            inbox.add(pattern, None).unwrap();
+            inboxes.push(inbox);
+        }
+    }
+    finds(&caller, "a:1");
+    assert_eq!(caller.call("a:1,b:1").tell_all(), Ok(4));
+    assert_eq!(Vec::from_iter(inboxes.iter().map(Inbox::waiting)), [0, 0, 1, 1, 1, 1]);
 }
 
 #[test]
