@@ -526,7 +526,9 @@ impl Inner {
             if waited >= STARTING_TIME.min(timeout / 4) {
                 self.fail_over(waited);
             }
-            runtime.work.limit_bystanders(timeout.saturating_sub(waited), timeout / 5);
+            if waited >= timeout - timeout / 5 {
+                runtime.work.refuse_bystanders();
+            }
             if waited >= shortest && !is_busy() {
                 return true;
             }

@@ -4,12 +4,10 @@
 //! an end however much more it is offered.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use grapevine::support::CALLS_LOG_TARGET;
 
 use crate::lock::Mutex;
-use crate::sync;
 
 /// A drain follows a chain of one-way messages or detached calls for this many steps. A handler that
 /// keeps sending itself messages would otherwise never end.
@@ -94,9 +92,8 @@ struct State {
     all: Calls,
     /// The calls that were accepted while queued ones could still start.
     early: Calls,
-    /// When each call of a bystander began, the oldest first.
-    bystanders: Vec<Instant>,
-    refuses_bystanders: bool,
+    /// Whether the drain is about to time out, which would cut off a call that begins now.
+    is_nearly_over: bool,
 }
 
 /// Counts a call as in progress until it is dropped.
@@ -104,7 +101,7 @@ pub struct Permit {
     work: Arc<Work>,
     role: Role,
     is_early: bool,
-    bystander_since: Option<Instant>,
+    is_bystander: bool,
 }
 
 impl Work {
@@ -134,14 +131,8 @@ impl Work {
         self.0.lock().all
     }
 
-    /// Stops accepting the calls of bystanders once the end of the drain could cut them off: when
-    /// only `reserve` is left, or when one of them has needed more than that.
-    pub(crate) fn limit_bystanders(&self, time_left: Duration, reserve: Duration) {
-        let mut state = self.0.lock();
-        let is_slow = state.bystanders.first().is_some_and(|since| sync::now() - *since > reserve);
-        if is_slow || time_left <= reserve {
-            state.refuses_bystanders = true;
-        }
+    pub(crate) fn refuse_bystanders(&self) {
+        self.0.lock().is_nearly_over = true;
     }
 
     /// The least need that still keeps a call in its queue.
@@ -163,7 +154,7 @@ impl Work {
             (Phase::Running, _) => true,
             (Phase::Closed, _) | (_, Cause::New) => false,
             (phase, Cause::Unconfirmed) => phase == Phase::Draining || !state.early.is_empty(),
-            (_, Cause::Bystander) => !state.early.is_empty() && !state.refuses_bystanders,
+            (_, Cause::Bystander) => !state.early.is_empty() && !state.is_nearly_over,
             (_, Cause::PossiblyNested) => state.early.incoming > 0,
             (_, Cause::Detached { depth }) => depth < MAX_DETACHED_DEPTH,
             (_, Cause::Nested) => true,
@@ -174,8 +165,7 @@ impl Work {
         let is_bystander = cause == Cause::Bystander;
         let is_early = state.phase < Phase::Finishing && !is_bystander;
         let mut permit = self.count(&mut state, role, is_early);
-        permit.bystander_since = is_bystander.then(sync::now);
-        state.bystanders.extend(permit.bystander_since);
+        permit.is_bystander = is_bystander;
         Some(permit)
     }
 
@@ -184,7 +174,7 @@ impl Work {
         if is_early {
             *state.early.of(role) += 1;
         }
-        Permit { work: self.clone(), role, is_early, bystander_since: None }
+        Permit { work: self.clone(), role, is_early, is_bystander: false }
     }
 }
 
@@ -196,7 +186,7 @@ impl Permit {
 
     /// See [`Cause::Bystander`].
     pub(crate) fn is_bystander(&self) -> bool {
-        self.bystander_since.is_some()
+        self.is_bystander
     }
 
     /// A permit for a local handler that this call runs.
@@ -214,34 +204,9 @@ impl std::fmt::Debug for Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.work.0.lock();
-        if let Some(place) =
-            self.bystander_since.and_then(|it| state.bystanders.binary_search(&it).ok())
-        {
-            state.bystanders.remove(place);
-        }
         *state.all.of(self.role) -= 1;
         if self.is_early {
             *state.early.of(self.role) -= 1;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn bystanders_are_refused_once_one_of_their_calls_is_slow() {
-        let work = Arc::new(Work::default());
-        let _awaited = work.admit(Role::Provider, Cause::New);
-        work.enter(Phase::Draining);
-        let admit = || {
-            std::thread::sleep(Duration::from_millis(1));
-            work.limit_bystanders(Duration::MAX, Duration::ZERO);
-            work.admit(Role::Caller, Cause::Bystander)
-        };
-        drop(admit().unwrap());
-        let _slow = admit().unwrap();
-        assert!(admit().is_none());
     }
 }
