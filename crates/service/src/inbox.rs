@@ -60,7 +60,8 @@ pub struct Inbox {
 
 impl Service {
     /// Creates an inbox that holds up to `capacity` unanswered calls per pattern, and up to 8 MiB
-    /// of unread messages. Calls beyond that fail over, or fail with `overloaded`.
+    /// of unread messages. Calls beyond that fail over, or fail with `overloaded`. The exception is
+    /// a call to this very member that has [waited for an inbox](Inbox::withdraw).
     ///
     /// Each waiting call occupies a thread, but these threads don't count toward
     /// [`workers`](crate::ServiceBuilder::workers) until there are more than 64 per worker. A call

@@ -137,9 +137,12 @@ impl Group {
     pub(crate) fn handle(&self, delivery: &mut Delivery<'_>) -> Outcome {
         let mut tried = Vec::new();
         let mut refusal = None;
+        // The calls that wait here for the next inbox all reach it at once, and can't go elsewhere.
+        let has_to_wait = !delivery.context.is_routed() && self.is_vacant_for(delivery.caller);
+        let if_full = if has_to_wait { IfFull::Accept } else { IfFull::Refuse };
         while let Some(worker) = self.next(&tried, delivery)? {
             let begun = sync::now();
-            let outcome = worker.handle(delivery, IfFull::Refuse);
+            let outcome = worker.handle(delivery, if_full);
             self.record(&worker, &outcome, begun, delivery);
             match outcome {
                 Err(error) if error.is_not_run() => refusal = Some(error),

@@ -81,6 +81,7 @@ impl Serialize for IncomingCall {
 pub(crate) enum IfFull {
     Refuse,
     Wait,
+    Accept,
 }
 
 /// An inbox's calls. Each blocks a service thread, so the thread limit also bounds the queue.
@@ -255,6 +256,9 @@ impl Queue {
             let is_unwanted = calls.is_withdrawn && !self.is_read_by(delivery.caller);
             if calls.is_closed || is_unwanted || delivery.context.should_fail_over() {
                 return Err(gone_before());
+            }
+            if if_full == IfFull::Accept {
+                return Ok(calls);
             }
             let Some(problem) = calls.why_full(delivery, self.capacity) else { return Ok(calls) };
             let now = sync::now();

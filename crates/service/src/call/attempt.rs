@@ -91,8 +91,10 @@ pub(super) struct Tried {
     pattern: Option<Pattern>,
     /// The places that get another chance in the next round, where `None` is this node.
     postponed: Vec<Option<Arc<Provider>>>,
-    /// Whether a place had no handler in this round, although it seemed to have one.
-    has_met_vacancy: bool,
+    /// Whether a place has refused the call in this round, but is expected to take it soon.
+    should_wait: bool,
+    /// Whether the call has waited for a worker.
+    has_waited: bool,
     /// The providers that must not be tried again, at least in this round.
     excluded: Vec<Arc<Provider>>,
     /// The providers whose connection broke, perhaps due to a restart. They are tried once more if
@@ -331,7 +333,7 @@ impl Attempt {
             if let Some(place) = place {
                 return Some((route, place));
             }
-            if !route.expects_worker() && !tried.has_met_vacancy {
+            if !route.expects_worker() && !tried.should_wait {
                 return None;
             }
             let retry_at = if route.is_all_vacant() {
@@ -346,6 +348,7 @@ impl Attempt {
                 tried.note_refusal(gone_before().into_error());
                 return None;
             }
+            tried.has_waited = true;
             tried.begin_round(pattern);
         }
     }
@@ -353,7 +356,7 @@ impl Attempt {
     /// Chooses among the route's places that have a handler and haven't refused the call.
     fn place(&self, route: &Route, tried: &Tried, avoided: &[Arc<Provider>]) -> Option<Place> {
         // The next worker is a better last resort than a place that hangs or keeps failing.
-        let can_wait = route.expects_worker() || tried.has_met_vacancy;
+        let can_wait = route.expects_worker() || tried.should_wait;
         let is_shunned = |record| can_wait && self.health_in(record).awaits_probe(sync::now());
         let own =
             route.own.as_ref().filter(|own| !own.is_vacant && !is_shunned(&own.action.record));
@@ -576,7 +579,7 @@ impl Tried {
             self.is_refused_here = false;
             self.excluded.clear();
         }
-        self.has_met_vacancy = false;
+        self.should_wait = false;
         for place in self.postponed.drain(..) {
             match place {
                 Some(provider) => self.excluded.retain(|it| !Arc::ptr_eq(it, &provider)),
@@ -636,8 +639,12 @@ impl Tried {
     fn note_refusal(&mut self, error: ActError) {
         if error.is_vacant() {
             self.reason = "the provider has no handler for the pattern";
-            self.has_met_vacancy = true;
+            self.should_wait = true;
             return;
+        }
+        // The calls that have waited arrive together, and may not all fit in the new inbox.
+        if self.has_waited && error.code() == code::OVERLOADED {
+            self.should_wait = true;
         }
         self.reason = match error {
             ActError::Overloaded { .. } => "the provider is overloaded",

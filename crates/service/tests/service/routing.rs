@@ -6,7 +6,7 @@ use std::time::Duration;
 use grapevine_service::{Failure, Inbox, Service};
 use serde_json::{Value, json};
 
-use crate::common::ms;
+use crate::common::{ms, secs};
 use crate::harness::{
     LONG, by, caller_and_provider, echo, finds_offers, first, join, server, until, with_others,
 };
@@ -133,6 +133,34 @@ fn calls_wait_without_asking_and_go_to_the_first_worker_that_returns() {
         }
         assert_eq!(calls.map(|call| call.join().unwrap()), ["worker"; 3]);
     });
+}
+
+#[test]
+fn calls_that_have_waited_are_answered_while_new_ones_are_refused() {
+    let _others = with_others();
+    for is_addressed in [false, true] {
+        let caller = first(Service::builder());
+        let host = start_reloading_host(&caller, 1);
+        let call = |timeout| {
+            let call = caller.call(GERMAN).timeout(timeout);
+            let call = if is_addressed { call.to(host.node().addr()) } else { call };
+            call.send::<Value>().map(drop)
+        };
+        thread::scope(|scope| {
+            let backlog = [(); 4].map(|()| scope.spawn(|| call(LONG)));
+            // By the time that this one gives up, the others are waiting.
+            call(secs(2)).unwrap_err();
+            let worker = start_worker(&host);
+            until("all have tried", || worker.waiting() > 0 && host.stats().requests >= 4);
+            assert_eq!(call(LONG).unwrap_err().code(), "overloaded");
+            for _ in &backlog {
+                answer_one(&worker);
+            }
+            for call in backlog {
+                assert_eq!(call.join().unwrap(), Ok(()));
+            }
+        });
+    }
 }
 
 #[test]
