@@ -50,6 +50,16 @@ pub(super) struct Metadata {
     pub(super) waiter: Waiter,
 }
 
+impl Metadata {
+    /// The memory taken by the parts that a caller can make large.
+    pub(super) fn bytes(&self) -> usize {
+        let passed = self.passed.iter().flat_map(Pattern::pairs).flat_map(<[&str; 2]>::from);
+        let keys = self.pattern_keys.as_deref().unwrap_or_default().iter().map(String::as_str);
+        let texts = passed.chain(keys).chain(self.custom.as_deref());
+        texts.map(|text| size_of::<String>() + text.len()).sum()
+    }
+}
+
 /// What keeps a call from some of the more specific versions of its action. An application with a
 /// router of its own needs this for the actions that it has added since the call was routed.
 #[derive(Serialize)]

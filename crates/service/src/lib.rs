@@ -65,8 +65,8 @@ mod work;
 mod pool;
 mod context;
 // The wire.
-mod seneca;
 mod net;
+mod seneca;
 // The state of a running service.
 mod answers;
 mod actions;

@@ -156,7 +156,8 @@ fn ask(attempt: &Attempt, provider: &Arc<Provider>) -> Result<Vec<Outcome>, ActE
             return Ok(vec![Ok(result)]);
         }
         let mut outcomes = Vec::new();
-        for outcome in seneca::read_outcomes(&result).map_err(ActError::InvalidResult)? {
+        let budget = attempt.runtime.directory.budget();
+        for outcome in seneca::read_outcomes(&result, budget).map_err(ActError::InvalidResult)? {
             outcomes.push(match outcome {
                 Ok(result) => Ok(result.to_owned()),
                 Err(error) => Err(attempt.error_of(error, &fields, provider)),

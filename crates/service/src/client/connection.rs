@@ -214,7 +214,7 @@ impl Connection {
             }
             match line {
                 Ok(Line::None) => {}
-                Ok(Line::Whole(line)) => match Response::read(line) {
+                Ok(Line::Whole(line)) => match Response::read(line, &self.common.budget) {
                     Ok(response) => self.deliver(response, addr),
                     Err(NoResponse::Reconnect) => self.drain(Draining::Replaced),
                     // The provider still answers the requests that it has accepted.

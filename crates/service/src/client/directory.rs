@@ -581,6 +581,11 @@ impl Directory {
         stats
     }
 
+    /// Returns the memory budget for responses.
+    pub(crate) fn budget(&self) -> &Arc<MemoryBudget> {
+        &self.common.budget
+    }
+
     /// Returns whether a request is still being sent.
     pub(crate) fn is_sending(&self) -> bool {
         self.state.lock().known.values().any(|known| known.provider.is_sending())

@@ -28,6 +28,10 @@ impl MemoryBudget {
     pub(crate) fn new(limit: usize) -> Arc<MemoryBudget> {
         Arc::new(MemoryBudget { limit, used: Mutex::new(0), given_back: Condvar::new() })
     }
+
+    pub(crate) fn half(&self) -> usize {
+        self.limit / 2
+    }
 }
 
 impl Reservation {
@@ -44,7 +48,7 @@ impl Reservation {
     /// Changes the size of the reservation, without waiting. Returns `false`, and changes nothing,
     /// if `bytes` is more than half of the budget, or if the budget is used up.
     pub(crate) fn resize_to_half(&mut self, bytes: usize) -> bool {
-        bytes <= self.budget.limit / 2 && self.resize(bytes, Duration::ZERO)
+        bytes <= self.budget.half() && self.resize(bytes, Duration::ZERO)
     }
 
     /// Resizes the reservation, waiting up to `timeout` for memory. Returns `false` and leaves the

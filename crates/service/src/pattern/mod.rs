@@ -291,7 +291,8 @@ impl<T: Borrow<Value>> IntoPattern for (&str, T) {
 }
 
 fn parse(text: &str) -> Result<Map<String, Value>, PatternError> {
-    text::parse(text).map_err(PatternError)
+    // Leave room for the pairs that are ignored.
+    text::parse_at_most(text, 4 * MAX_PAIRS).map_err(PatternError)
 }
 
 fn object(value: &Value) -> Result<&Map<String, Value>, PatternError> {

@@ -20,7 +20,12 @@ pub(crate) const MAX_DEPTH: usize = 64;
 /// Parses an object, with or without the outer braces. Empty text is an empty object, and a key
 /// without a value is null. Errors begin with their position in characters, counted from 1.
 pub(crate) fn parse(text: &str) -> Result<Map<String, Value>, String> {
-    parse_with(text, typed)
+    parse_at_most(text, usize::MAX)
+}
+
+/// Like [`parse`], but gives up after this many values, including nested ones.
+pub(crate) fn parse_at_most(text: &str, values: usize) -> Result<Map<String, Value>, String> {
+    parse_with(text, values, typed)
 }
 
 /// Parses an object that a person has typed. Unlike in Seneca, `1.10` and `007` stay text; see
@@ -29,14 +34,14 @@ pub(crate) fn parse_typed(text: &str) -> Result<Map<String, Value>, String> {
     if json::parse(text).is_ok() {
         return parse(text);
     }
-    parse_with(text, |word| Ok(json::parse_typed(word)))
+    parse_with(text, usize::MAX, |word| Ok(json::parse_typed(word)))
 }
 
 /// Converts unquoted text to a value.
 type ReadWord = fn(&str) -> Result<Value, &'static str>;
 
-fn parse_with(text: &str, read_word: ReadWord) -> Result<Map<String, Value>, String> {
-    let mut parser = Parser { text, at: 0, depth: 0, read_word };
+fn parse_with(text: &str, room: usize, read_word: ReadWord) -> Result<Map<String, Value>, String> {
+    let mut parser = Parser { text, at: 0, depth: 0, room, read_word };
     if text.len() > MAX_TEXT_BYTES {
         return parser
             .fail(format!("it is {} bytes long (the limit is {MAX_TEXT_BYTES})", text.len()));
@@ -109,6 +114,8 @@ struct Parser<'t> {
     /// The position in bytes.
     at: usize,
     depth: usize,
+    /// How many more values may follow.
+    room: usize,
     read_word: ReadWord,
 }
 
@@ -171,6 +178,8 @@ impl<'t> Parser<'t> {
 
     /// Skips the comma or whitespace after a pair or an element.
     fn separator(&mut self, closing: char) -> Result<(), String> {
+        let Some(room) = self.room.checked_sub(1) else { return self.fail("too many values") };
+        self.room = room;
         let end = self.at;
         self.skip_space();
         if self.takes(',') {

@@ -1,14 +1,17 @@
 //! The wire format of errors.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::error::{ActError, Failure, NOT_A_RESULT, code};
 use crate::message::Message;
+use crate::net::budget::{MemoryBudget, Reservation};
 use crate::pattern::compare::{Compared, as_text};
 use crate::pattern::text;
-use crate::seneca::json::{self, Fields};
+use crate::seneca::json::{self, Fields, parsed_bytes};
 
 /// The fields that Seneca sets in an error. Any other field comes from a handler.
 const STANDARD: [&str; 14] = [
@@ -31,6 +34,14 @@ const STANDARD: [&str; 14] = [
 /// Seneca's error for an unknown action quotes the message between these two strings.
 const NOT_FOUND: &str = "No matching action pattern found for ";
 const NO_DEFAULT: &str = ", and no default";
+/// The most values that are read from that quote.
+const MAX_QUOTED_VALUES: usize = 1_024;
+
+/// An error of up to this size, once parsed, is read even if the memory budget is used up.
+const SMALL_ERROR_BYTES: usize = 16 << 10;
+/// Seneca wraps a handler's error in up to this many others.
+const WRAPPERS: usize = 2;
+const NO_DETAILS: &str = " (the error's details were dropped; raise `service.buffered_bytes`)";
 
 /// Returns an error with the fields that Seneca clients need. They pass it through unchanged if
 /// `seneca` is true, or `eraro` in version 0.9.
@@ -97,22 +108,29 @@ fn is_own(key: &str) -> bool {
 }
 
 /// A received error.
-#[derive(Debug)]
 pub(crate) struct WireError {
     error: Value,
     /// Whether the provider declares that no action was run. Only this library sends that.
     is_not_run: bool,
+    _memory: Reservation,
 }
 
 impl WireError {
-    pub(super) fn read(text: &str, is_not_run: bool) -> WireError {
-        let parsed = json::check(text)
-            .and_then(|()| serde_json::from_str::<Value>(text).map_err(|error| error.to_string()));
+    /// Parses an error, or only its codes and messages if there is no memory for the rest.
+    pub(super) fn read(text: &str, is_not_run: bool, budget: &Arc<MemoryBudget>) -> WireError {
+        let mut memory = Reservation::none(budget);
+        let bytes = parsed_bytes::<Value>(text);
+        let parsed = if bytes <= SMALL_ERROR_BYTES || memory.resize_to_half(bytes) {
+            json::check(text)
+                .and_then(|()| serde_json::from_str(text).map_err(|error| error.to_string()))
+        } else {
+            without_details(text, WRAPPERS)
+        };
         let error = match parsed {
             Ok(error) => error,
             Err(problem) => json!({ "message": format!("the error cannot be read: {problem}") }),
         };
-        WireError { error, is_not_run }
+        WireError { error, is_not_run, _memory: memory }
     }
 
     pub(super) fn message(&self) -> Option<&str> {
@@ -154,7 +172,7 @@ impl WireError {
     fn named_message(&self) -> Option<Message> {
         let (_, rest) = self.message()?.split_once(NOT_FOUND)?;
         let (named, _) = rest.rsplit_once(NO_DEFAULT)?;
-        text::parse(named).ok()
+        text::parse_at_most(named, MAX_QUOTED_VALUES).ok()
     }
 
     /// Returns whether an idempotent call should fail over after this error.
@@ -243,6 +261,30 @@ impl WireError {
         }
         own
     }
+}
+
+impl fmt::Debug for WireError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.error.fmt(f)
+    }
+}
+
+/// Parses only the code and the message of an error, and of the errors that it wraps.
+fn without_details(text: &str, wrappers: usize) -> Result<Value, String> {
+    let fields = Fields::read_unchecked(text)?;
+    let string = |key| {
+        let quoted = fields.get(key).filter(|value| value.starts_with('"'))?;
+        serde_json::from_str::<String>(quoted).ok()
+    };
+    let mut error = Message::new();
+    error.insert("code".to_owned(), string("code").into());
+    error.insert("message".to_owned(), string("message").map(|it| it + NO_DETAILS).into());
+    if wrappers > 0
+        && let Some(orig) = fields.get("orig")
+    {
+        error.insert("orig".to_owned(), without_details(orig, wrappers - 1).unwrap_or_default());
+    }
+    Ok(error.into())
 }
 
 fn text_at<'a>(error: &'a Value, key: &str) -> Option<&'a str> {

@@ -4,9 +4,11 @@ pub(crate) mod json;
 mod errors;
 
 use std::fmt::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine::{Name, PeerAddr};
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -14,8 +16,9 @@ use crate::context::Metadata;
 use crate::error::{ActError, code};
 use crate::json::problem;
 use crate::message::{Message, checked_pattern_keys};
+use crate::net::budget::MemoryBudget;
 use crate::pattern::Pattern;
-use crate::seneca::json::Fields;
+use crate::seneca::json::{Fields, parsed_bytes};
 use crate::sync;
 
 pub(crate) use errors::WireError;
@@ -29,6 +32,13 @@ const TIME_BYTES: usize = 32;
 
 /// The maximum number of patterns whose actions passed a call on.
 const MAX_PASSED: usize = 64;
+/// The maximum length of a field that we parse ourselves, as JSON. The longest pattern without
+/// escapes takes half of this.
+const FIELD_BYTES: usize = 64 << 10;
+/// The maximum number of one provider's answers to a call to all.
+const MAX_OUTCOMES: usize = 4_096;
+/// How much of an error about a connection is kept. Every call on the connection gets a copy.
+const REFUSAL_CHARS: usize = 256;
 /// The maximum length of a transaction ID that is passed on, in bytes.
 pub(crate) const MAX_TRANSACTION_BYTES: usize = 128;
 
@@ -149,6 +159,11 @@ pub(crate) fn is_transaction_id(id: &str) -> bool {
         && !id.contains(|it: char| it.is_control() || matches!(it, '/' | '\\' | '"'))
 }
 
+/// Counts the elements of a JSON list without allocating. Anything else has none.
+fn list_len(text: &str) -> usize {
+    serde_json::from_str::<Vec<IgnoredAny>>(text).map_or(0, |list| list.len())
+}
+
 /// Removes the quotes of a JSON string.
 fn unquoted(text: &str) -> Option<&str> {
     text.strip_prefix('"')?.strip_suffix('"')
@@ -158,7 +173,7 @@ impl<'a> Envelope<'a> {
     fn of(line: &Fields<'a>) -> Envelope<'a> {
         let short = |key, limit| line.get(key).filter(|value| value.len() <= limit);
         let is_id = |id: &&str| *id != "\"\"" && (id.starts_with('"') || is_number(id));
-        let time = line.get("time").and_then(|time| Fields::read_unchecked(time).ok());
+        let time = short("time", FIELD_BYTES).and_then(|time| Fields::read_unchecked(time).ok());
         let is_time = |sent: &&str| sent.len() <= TIME_BYTES && is_number(sent);
         let id = short("id", NAME_BYTES).filter(is_id);
         if id.is_none() {
@@ -252,6 +267,12 @@ impl<'a> Request<'a> {
         let Some(mode) = Mode::from_json(line.get("mode")) else {
             return refuse("invalid_mode", "`mode` must be \"tell\", \"act_all\" or \"tell_all\"");
         };
+        for name in ["chosen", "passed", "pattern_keys", "receiver", "timeout"] {
+            if line.get(name).is_some_and(|field| field.len() > FIELD_BYTES) {
+                let problem = format!("`{name}` is longer than {FIELD_BYTES} bytes");
+                return refuse(code::INVALID_MESSAGE, &problem);
+            }
+        }
         let number = |text: Option<&str>| serde_json::from_str::<f64>(text?).ok();
         let timeout = number(line.get("timeout"))
             .and_then(|timeout| Duration::try_from_secs_f64(timeout / 1_000.0).ok());
@@ -270,6 +291,11 @@ impl<'a> Request<'a> {
         })
     }
 
+    /// Drops the fields with which an outsider could skip middleware.
+    pub(crate) fn of_outsider(self) -> Request<'a> {
+        Request { chosen: None, passed: None, ..self }
+    }
+
     /// Reads the keys of the message.
     pub(crate) fn message(&self) -> Result<Fields<'a>, String> {
         Fields::read(self.act)
@@ -282,17 +308,27 @@ impl<'a> Request<'a> {
     }
 
     /// Reads the metadata that accompanies the message.
-    pub(crate) fn metadata(&self, message: &Fields<'_>) -> Result<Metadata, String> {
-        let passed: Vec<Pattern> = serde_json::from_str(self.passed.unwrap_or("[]"))
-            .map_err(|error| format!("`passed`: {error}"))?;
-        if passed.len() > MAX_PASSED {
+    pub(crate) fn metadata(
+        &self,
+        message: &Fields<'_>,
+        budget: &MemoryBudget,
+    ) -> Result<Metadata, String> {
+        let passed = self.passed.unwrap_or("[]");
+        if list_len(passed) > MAX_PASSED {
             return Err(format!("`passed` has more than {MAX_PASSED} patterns"));
         }
+        let passed = serde_json::from_str(passed)
+            .map_err(|error| format!("`passed`: {}", problem(&error)))?;
         let pattern_keys: Option<Vec<String>> =
             serde_json::from_str(self.pattern_keys.unwrap_or("null"))
                 .map_err(|error| format!("`pattern_keys`: {}", problem(&error)))?;
         let is_filled_object = |json: &&str| json.starts_with('{') && *json != "{}";
         let custom = message.get("custom$").filter(is_filled_object);
+        if custom.is_some_and(|custom| parsed_bytes::<Value>(custom) > budget.half()) {
+            let problem = "`custom$` would take more than half of `service.buffered_bytes` once it \
+                           is parsed; send large data in the message";
+            return Err(problem.to_owned());
+        }
         Ok(Metadata {
             transaction: self.envelope.transaction().into(),
             custom: custom.map(Into::into),
@@ -379,7 +415,8 @@ fn clock_in(response: &Fields<'_>) -> Option<Duration> {
         listen_start: u64,
         listen_sent: u64,
     }
-    let time: Time = serde_json::from_str(response.get("time")?).ok()?;
+    let time = response.get("time").filter(|time| time.len() <= FIELD_BYTES)?;
+    let time: Time = serde_json::from_str(time).ok()?;
     time.listen_sent.checked_sub(time.listen_start).map(Duration::from_millis)
 }
 
@@ -434,15 +471,24 @@ pub(crate) fn write_outcomes(outcomes: &[Outcome], limit: usize) -> String {
 }
 
 /// Reads what [`write_outcomes`] wrote.
-pub(crate) fn read_outcomes(result: &str) -> Result<Vec<Result<&str, WireError>>, String> {
+pub(crate) fn read_outcomes<'a>(
+    result: &'a str,
+    budget: &Arc<MemoryBudget>,
+) -> Result<Vec<Result<&'a str, WireError>>, String> {
+    if !result.starts_with('[') || list_len(result) > MAX_OUTCOMES {
+        return Err(format!("it is not a list of up to {MAX_OUTCOMES} answers"));
+    }
     let items: Vec<&RawValue> = serde_json::from_str(result).map_err(|error| problem(&error))?;
-    items.into_iter().map(|item| Ok(outcome_in(&Fields::read_unchecked(item.get())?))).collect()
+    items
+        .into_iter()
+        .map(|item| Ok(outcome_in(&Fields::read_unchecked(item.get())?, budget)))
+        .collect()
 }
 
-fn outcome_in<'a>(response: &Fields<'a>) -> Result<&'a str, WireError> {
+fn outcome_in<'a>(response: &Fields<'a>, budget: &Arc<MemoryBudget>) -> Result<&'a str, WireError> {
     let is_not_run = response.get("not_run") == Some("true");
     match response.get("error") {
-        Some(error) => Err(WireError::read(error, is_not_run)),
+        Some(error) => Err(WireError::read(error, is_not_run, budget)),
         None => Ok(response.get("res").unwrap_or("null")),
     }
 }
@@ -497,16 +543,21 @@ pub(crate) enum NoResponse {
 }
 
 impl<'a> Response<'a> {
-    pub(crate) fn read(line: &'a [u8]) -> Result<Response<'a>, NoResponse> {
+    pub(crate) fn read(
+        line: &'a [u8],
+        budget: &Arc<MemoryBudget>,
+    ) -> Result<Response<'a>, NoResponse> {
         let line = read_line(line).map_err(NoResponse::Junk)?;
-        let outcome = outcome_in(&line);
+        let outcome = outcome_in(&line, budget);
         let Some(id) = line.get("id").and_then(unquoted) else {
             let error = outcome.err();
             if error.as_ref().is_some_and(|error| error.is_refusal(code::RECONNECT)) {
                 return Err(NoResponse::Reconnect);
             }
             return match error.as_ref().and_then(WireError::message) {
-                Some(message) => Err(NoResponse::Refusal(message.to_owned())),
+                Some(message) => {
+                    Err(NoResponse::Refusal(message.chars().take(REFUSAL_CHARS).collect()))
+                }
                 None => Err(NoResponse::Junk("it has no `id`".to_owned())),
             };
         };
@@ -522,5 +573,9 @@ impl<'a> Response<'a> {
     }
 }
 
+// With MinGW, the counting allocator calls itself.
+#[cfg(test)]
+#[cfg(not(windows))]
+mod memory_tests;
 #[cfg(test)]
 mod tests;

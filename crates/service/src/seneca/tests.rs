@@ -14,6 +14,10 @@ fn read(line: &Value) -> Result<(String, bool, Option<Duration>), &'static str> 
     Ok((request.envelope.key(7), request.sync, request.timeout))
 }
 
+fn budget() -> Arc<MemoryBudget> {
+    MemoryBudget::new(1 << 20)
+}
+
 fn parsed(line: &[u8]) -> Value {
     assert!(line.ends_with(b"}\n") && !line[..line.len() - 1].contains(&b'\n'));
     serde_json::from_slice(line).unwrap()
@@ -41,7 +45,7 @@ fn written_requests_are_read_back() {
     assert!(request.sync && request.timeout == Some(timeout));
     let message = request.message().unwrap();
     assert_eq!(message.without_directives(), r#"{"a":1}"#);
-    let read = request.metadata(&message).unwrap();
+    let read = request.metadata(&message, &budget()).unwrap();
     assert_eq!(
         (&read.transaction, &read.custom, &read.passed),
         (&metadata.transaction, &metadata.custom, &metadata.passed)
@@ -67,7 +71,7 @@ fn written_requests_are_read_back() {
     for (key, value) in expected.as_object().unwrap().iter().filter(|(key, _)| *key != "time") {
         assert_eq!(got[key], *value, "{key}");
     }
-    let response = Response::read(&line[..line.len() - 1]).unwrap();
+    let response = Response::read(&line[..line.len() - 1], &budget()).unwrap();
     assert_eq!((response.id, response.outcome.unwrap()), ("abc/000000000001", "[1]"));
 }
 
@@ -120,7 +124,7 @@ fn errors_survive_a_round_trip() {
         let line = parsed(&line);
         let is_not_run = line.get("not_run").is_some();
         assert_eq!(is_not_run, error.is_not_run(), "{line}");
-        let wire_error = WireError::read(&line["error"].to_string(), false);
+        let wire_error = WireError::read(&line["error"].to_string(), false, &budget());
         assert_eq!(
             wire_error.into_error(is_not_run, "10.0.0.1:1", Duration::from_secs(1), 7),
             error
@@ -142,7 +146,7 @@ fn not_run_is_sent_only_if_no_action_was_run() {
     ];
     for (error, is_not_run) in cases {
         let line = answer(r#"{"id":"a","kind":"res","time":{"#, 2, &Err(error.clone()));
-        let response = Response::read(&line[..line.len() - 1]).unwrap();
+        let response = Response::read(&line[..line.len() - 1], &budget()).unwrap();
         assert_eq!(
             response.outcome.unwrap_err().is_not_run(&Fields::read("{}").unwrap()),
             is_not_run,
@@ -151,7 +155,7 @@ fn not_run_is_sent_only_if_no_action_was_run() {
     }
     let line = refusal(r#"{"id":"a","kind":"res","time":{"#, 2, "own_message", "why");
     assert!(
-        Response::read(&line[..line.len() - 1])
+        Response::read(&line[..line.len() - 1], &budget())
             .unwrap()
             .outcome
             .unwrap_err()
@@ -160,8 +164,11 @@ fn not_run_is_sent_only_if_no_action_was_run() {
     // This is Seneca's own error.
     let text = "seneca: No matching action pattern found for { role: 'api', cmd: 'nosuch' }, \
         and no default result provided (using a default$ property).";
-    let error =
-        WireError::read(&json!({"code": "act_not_found", "message": text}).to_string(), false);
+    let error = WireError::read(
+        &json!({"code": "act_not_found", "message": text}).to_string(),
+        false,
+        &budget(),
+    );
     for (message, is_not_run) in [
         (json!({"role": "api", "cmd": "nosuch"}), true),
         (json!({"role": "api", "cmd": "outer"}), false),
@@ -183,8 +190,11 @@ fn not_run_is_sent_only_if_no_action_was_run() {
 fn long_messages_are_recognized_in_errors_of_seneca() {
     let text = "seneca: No matching action pattern found for {  role: 'api',  cmd: 'nosuch',  \
         list: [ 1, [Array] ]}, and no default result provided (using a default$ property).";
-    let error =
-        WireError::read(&json!({"code": "act_not_found", "message": text}).to_string(), false);
+    let error = WireError::read(
+        &json!({"code": "act_not_found", "message": text}).to_string(),
+        false,
+        &budget(),
+    );
     for (cmd, is_not_run) in [("nosuch", true), ("outer", false)] {
         let message = json!({"role": "api", "cmd": cmd, "list": [1, [[2]]]}).to_string();
         assert_eq!(error.is_not_run(&Fields::read(&message).unwrap()), is_not_run, "{cmd}");
@@ -197,7 +207,7 @@ fn beginning_of_a_line_identifies_the_request() {
     let whole = r#"{"id":"a/1","kind":"act","origin":"o","sync":true,"time":{"client_sent":5},"act":{"text":"xxxxäxx"#;
     let envelope = Envelope::of_beginning(whole.as_bytes());
     let line = parsed(&too_long(&envelope.head(INSTANCE, 1), 2, 1_000));
-    let error = WireError::read(&line["error"].to_string(), true);
+    let error = WireError::read(&line["error"].to_string(), true, &budget());
     assert_eq!(
         error.into_error(true, "", Duration::ZERO, 7),
         ActError::MessageTooLarge { len: 7, limit: 1_000 }
@@ -232,7 +242,7 @@ fn nested_raw_values_are_refused() {
     let request = Request::read(line.as_bytes(), INSTANCE).ok().unwrap();
     assert!(request.message().err().unwrap().contains(name));
     let line = format!(r#"{{"id":"x","kind":"res","error":{{"a":1,"b":{text}}}}}"#);
-    let error = Response::read(line.as_bytes()).ok().unwrap().outcome.unwrap_err();
+    let error = Response::read(line.as_bytes(), &budget()).ok().unwrap().outcome.unwrap_err();
     assert!(error.into_error(true, "", Duration::ZERO, 7).to_string().contains(name));
 }
 
@@ -254,8 +264,12 @@ fn own_code_of_a_handler_is_found_in_both_versions() {
         }),
     ];
     for error in theirs {
-        let read =
-            WireError::read(&error.to_string(), false).into_error(false, "", Duration::ZERO, 7);
+        let read = WireError::read(&error.to_string(), false, &budget()).into_error(
+            false,
+            "",
+            Duration::ZERO,
+            7,
+        );
         assert_eq!(
             (read.clone().code(), read),
             ("shelf_empty", ActError::Failed(Failure::new("shelf_empty", "empty"))),
@@ -264,7 +278,9 @@ fn own_code_of_a_handler_is_found_in_both_versions() {
     }
     for odd in [json!("text"), json!(1), json!([]), json!({"code": 5, "orig": "x", "details": 7})] {
         assert_eq!(
-            WireError::read(&odd.to_string(), false).into_error(true, "", Duration::ZERO, 7).code(),
+            WireError::read(&odd.to_string(), false, &budget())
+                .into_error(true, "", Duration::ZERO, 7)
+                .code(),
             "act_execute"
         );
     }
@@ -274,7 +290,7 @@ proptest! {
     #[test]
     fn random_lines_cause_no_panic(line in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = Request::read(&line, INSTANCE).map(|request| request.message().map(drop));
-        let _ = Response::read(&line);
+        let _ = Response::read(&line, &budget());
     }
 
     /// Try values of every type in each field.
@@ -292,7 +308,7 @@ proptest! {
             .collect();
         let text = line.to_string();
         if let Ok(request) = Request::read(text.as_bytes(), INSTANCE) {
-            let _ = request.message().map(|message| request.metadata(&message).map(drop));
+            let _ = request.message().map(|message| request.metadata(&message, &budget()).map(drop));
             let line = answer(&request.envelope.head(INSTANCE, 1), 2, &Ok("null".to_owned()));
             parsed(&line);
         }

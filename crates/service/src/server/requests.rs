@@ -152,6 +152,9 @@ impl<'a> Requests<'a> {
                 Line::None => {}
                 Line::Beginning(line, why) => self.refuse_beginning(line, why),
                 Line::Whole(line) => match Request::read(line, &self.runtime.instance) {
+                    Ok(request) if kind == ServerKind::Plain => {
+                        self.handle(&request.of_outsider(), now);
+                    }
                     Ok(request) => self.handle(&request, now),
                     Err(refused) => {
                         self.refuse(&refused.envelope, refused.code, &refused.problem);
@@ -268,15 +271,13 @@ impl<'a> Requests<'a> {
             ActError::InvalidMessage(format!("`act` cannot be read: {problem}"))
         };
         let fields = request.message().map_err(unreadable)?;
-        let mut metadata = request.metadata(&fields).map_err(unreadable)?;
-        let mut chosen = request.chosen().map_err(unreadable)?;
+        let chosen = request.chosen().map_err(unreadable)?;
         let mut budget = &runtime.budget;
         if caller.kind == ServerKind::Plain {
-            // Outsiders can neither skip middleware nor use up the members' memory.
-            chosen = None;
-            metadata.passed.clear();
+            // Outsiders cannot use up the members' memory.
             budget = &runtime.plain_budget;
         }
+        let mut metadata = request.metadata(&fields, budget).map_err(unreadable)?;
         let fields = fields.with_pattern_keys(metadata.pattern_keys.clone());
         metadata.is_routed = chosen.is_some();
         let pins = runtime.config.pins.iter();
@@ -308,7 +309,8 @@ impl<'a> Requests<'a> {
             return Err(if is_member { not_found() } else { gone_before().into_error() });
         };
         let message = fields.without_directives();
-        let Some(reservation) = Reservation::take(budget, message.len()) else {
+        let bytes = head.len() + message.len() + metadata.bytes();
+        let Some(reservation) = Reservation::take(budget, bytes) else {
             remove_expired(runtime);
             runtime.counters.refuse(code::OVERLOADED, Some(caller.addr), &NO_MEMORY);
             return Err(runtime.overloaded());
@@ -319,7 +321,6 @@ impl<'a> Requests<'a> {
         }
         caller.begin(|| remove_expired(runtime));
         let pool = if request.mode == Mode::Act { &action.pool } else { &action.waiters }.clone();
-        let bytes = message.len();
         let job = Job {
             key,
             head,
@@ -334,6 +335,7 @@ impl<'a> Requests<'a> {
             caller: Arc::downgrade(caller),
             runtime: runtime.clone(),
             permit,
+            bytes,
             reservation,
         };
         let need = job.metadata.need;
@@ -427,7 +429,9 @@ struct Job {
     caller: Weak<Caller>,
     runtime: Arc<Runtime>,
     permit: Permit,
-    /// The part of the memory budget that the message takes.
+    /// The memory that the request takes until it is parsed.
+    bytes: usize,
+    /// The part of the memory budget that the request takes.
     reservation: Reservation,
 }
 
@@ -516,7 +520,9 @@ impl Job {
             return Err(gone_before().into_error());
         }
         if admission == Admission::Granted {
-            let bytes = self.message.len() + (self.action.parsed_bytes)(&self.message);
+            let parsed_bytes = self.action.parsed_bytes;
+            let custom = self.metadata.custom.as_deref().unwrap_or_default();
+            let bytes = self.bytes + parsed_bytes(&self.message) + parsed_bytes(custom);
             if !self.reservation.resize(bytes, BUDGET_TIMEOUT) {
                 remove_expired(runtime);
                 runtime.counters.refuse(code::OVERLOADED, None, &NO_MEMORY);
@@ -558,7 +564,7 @@ impl Job {
         admission: Admission,
         runtime: &Runtime,
     ) {
-        let bytes = self.message.len() + answer.len();
+        let bytes = self.bytes + answer.len();
         let is_closing = admission == Admission::Refused && runtime.is_closed();
         if is_closing || matches!(admission, Admission::Expired | Admission::Withdrawn) {
             // Don't block, because this thread may be serving another caller or closing the

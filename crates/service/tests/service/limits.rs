@@ -375,6 +375,19 @@ fn long_lines_stay_within_the_memory_budget() {
     }
 }
 
+#[test]
+fn custom_data_counts_toward_the_memory_of_waiting_requests() {
+    let _others = with_others();
+    let service = first(server().workers(1).message_bytes(10_000).buffered_bytes(40_000));
+    let _gate = Gate::new(&service, "a:1");
+    let mut client = Client::of(&service);
+    let message = json!({"a": 1, "custom$": {"text": "x".repeat(9_000)}});
+    for n in 0..5 {
+        client.send(&request(&format!("x/{n}"), &message));
+    }
+    assert_eq!(code(&client.line().unwrap()), "overloaded");
+}
+
 /// Requests wait as text, and share a memory budget.
 #[test]
 fn waiting_requests_use_no_more_memory_than_allowed() {
