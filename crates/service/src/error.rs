@@ -79,7 +79,7 @@ impl ActError {
     pub fn code(&self) -> &str {
         match self {
             ActError::NotFound { .. } => code::NOT_FOUND,
-            ActError::NotJoined(_) => "not_joined",
+            ActError::NotJoined(_) => code::NOT_JOINED,
             ActError::TimedOut { .. } => code::TIMED_OUT,
             ActError::Failed(failure) => failure.code(),
             ActError::ConnectionLost { .. } => code::CONNECTION_LOST,
@@ -147,6 +147,7 @@ pub(crate) const NOT_A_RESULT: &str =
 /// The error codes used on the wire.
 pub(crate) mod code {
     pub(crate) const NOT_FOUND: &str = "act_not_found";
+    pub(crate) const NOT_JOINED: &str = "not_joined";
     pub(crate) const EXECUTE: &str = "act_execute";
     pub(crate) const TIMED_OUT: &str = "action_timeout";
     pub(crate) const RESULT: &str = "result_not_objarr";

@@ -132,6 +132,10 @@ impl Runtime {
         Ok(())
     }
 
+    pub(super) fn why_not_joined(&self) -> Option<Error> {
+        self.wait_joined(Duration::ZERO).err().filter(|it| matches!(it, Error::NotJoined(_)))
+    }
+
     /// Local actions are useful without a listener, but it is more likely to have been forgotten.
     pub(super) fn warn_unless_listening(&self) {
         let listens = self.addr.is_some() || self.config.listen_plain.is_some();

@@ -24,7 +24,7 @@ use crate::outliers::{Decision, Health, Record, Verdict};
 use crate::pattern::Pattern;
 use crate::runtime::Runtime;
 use crate::seneca::json::Fields;
-use crate::seneca::{self, Mode, Outcome, WireError};
+use crate::seneca::{self, Choice, Mode, Outcome, WireError};
 use crate::stats::count;
 use crate::sync;
 use crate::work::{Cause, Need, Permit, Phase, Role};
@@ -100,6 +100,8 @@ pub(super) struct Tried {
     /// The providers whose connection broke, perhaps due to a restart. They are tried once more if
     /// there are no others.
     broken: Vec<Arc<Provider>>,
+    /// The providers that are still joining. They get the call after all if no other is healthy.
+    joining: Vec<Arc<Provider>>,
     /// Whether the local action has refused the call.
     is_refused_here: bool,
     /// The addresses that failed, each with its reason.
@@ -184,10 +186,13 @@ impl Attempt {
             }
             let begun = sync::now();
             let health = self.health_in(place.record());
-            let chosen = self.metadata.is_routed.then_some(&route.pattern);
             let outcome = self.wait(|| match place {
                 Place::Local(target) => self.try_here(target, &mut tried),
                 Place::Remote(offer) => {
+                    let unless_joining =
+                        route.has_replicas() && !offer.provider.is_among(&tried.joining);
+                    let choice = Choice { pattern: &route.pattern, unless_joining };
+                    let chosen = self.metadata.is_routed.then_some(choice);
                     self.try_provider(fields, &offer.provider, chosen, &mut tried)
                 }
             });
@@ -368,12 +373,28 @@ impl Attempt {
             let is_tried = tried.has_excluded(&offer.provider) || offer.provider.is_among(avoided);
             !is_tried && !offer.is_vacant && !is_shunned(&offer.record)
         });
+        let is_joining = |offer: &Offer| offer.provider.is_among(&tried.joining);
+        let skips_joining = !tried.joining.is_empty()
+            && self.has_healthy_place(own.as_ref(), offers.clone().filter(|it| !is_joining(it)));
+        let offers = offers.filter(|offer| !(skips_joining && is_joining(offer)));
         if let Some(key) = &self.shard {
             return self.shard_place(key, own, offers);
         }
         let health = own.as_ref().map(|own| &*own.action.record.plain);
         let offer = self.runtime.directory.choose(offers, health);
         offer.map(Place::Remote).or(own.map(Place::Local))
+    }
+
+    /// Whether any of these places is neither ejected nor in backoff.
+    fn has_healthy_place<'a>(
+        &self,
+        own: Option<&Target>,
+        offers: impl Iterator<Item = &'a Offer>,
+    ) -> bool {
+        let now = sync::now();
+        let ready = offers.filter(|it| it.provider.backoff(now).is_zero());
+        let mut records = ready.map(|it| &it.record).chain(own.map(|own| &own.action.record));
+        records.any(|record| !self.health_in(record).is_ejected())
     }
 
     /// Returns the place with the highest weight for the key. Providers that hang or are in backoff
@@ -404,12 +425,17 @@ impl Attempt {
         &self,
         fields: &Fields<'_>,
         provider: &Arc<Provider>,
-        chosen: Option<&Pattern>,
+        chosen: Option<Choice<'_>>,
         tried: &mut Tried,
     ) -> Result<Option<String>, ActError> {
         let request = || self.request(provider, chosen);
         match provider.call(self.deadline, self.awaited_from(provider), request) {
             Reply::Result(result) => return Ok(Some(result)),
+            Reply::Error(error)
+                if error.is_refusal(code::NOT_JOINED) && !provider.is_among(&tried.joining) =>
+            {
+                tried.on_joining(provider);
+            }
             Reply::Error(error) => {
                 let may_be_repeated = self.idempotent && error.may_be_repeated();
                 let error = self.error_of(error, fields, provider);
@@ -485,7 +511,7 @@ impl Attempt {
     }
 
     /// Serializes the request, using the remaining time as its timeout.
-    fn request(&self, provider: &Provider, chosen: Option<&Pattern>) -> String {
+    fn request(&self, provider: &Provider, chosen: Option<Choice<'_>>) -> String {
         let now = sync::now();
         let time_left = self.deadline.saturating_duration_since(now);
         let (mode, timeout) = match provider.peer {
@@ -599,6 +625,11 @@ impl Tried {
         self.reason = "it could not connect";
         self.excluded.push(provider.clone());
         self.problems.push((provider.addr.clone(), problem));
+    }
+
+    fn on_joining(&mut self, provider: &Arc<Provider>) {
+        self.reason = "the provider is still joining";
+        self.joining.push(provider.clone());
     }
 
     fn on_broken(&mut self, provider: &Arc<Provider>, problem: String) {

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use grapevine::Error;
 use log::Level;
 
 use crate::call::attempt::Attempt;
@@ -23,7 +22,7 @@ impl Attempt {
     /// one is known, so that local actions work while the seeds are down.
     pub(super) fn wait_for_join(&self, fields: &Fields<'_>) -> Result<(), ActError> {
         let runtime = &self.runtime;
-        while let Some(problem) = self.why_not_joined() {
+        while let Some(problem) = runtime.why_not_joined() {
             let version = runtime.directory.version();
             let has_fallback = self.has_fallback(fields);
             if has_fallback && self.to.is_some() {
@@ -50,17 +49,10 @@ impl Attempt {
             }
             // The directory wakes this when an action is offered or the service is stopping.
             let has_news =
-                || runtime.directory.version() != version || self.why_not_joined().is_none();
+                || runtime.directory.version() != version || runtime.why_not_joined().is_none();
             self.wait(|| runtime.node.wait_until(pause.min(time_left), |_| has_news()));
         }
         Ok(())
-    }
-
-    fn why_not_joined(&self) -> Option<Error> {
-        self.runtime
-            .wait_joined(Duration::ZERO)
-            .err()
-            .filter(|it| matches!(it, Error::NotJoined(_)))
     }
 
     /// Whether the call could go to an action that is already known.

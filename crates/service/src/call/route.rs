@@ -34,6 +34,10 @@ impl Route {
             || self.offers().iter().any(|offer| offer.is_vacant)
     }
 
+    pub(super) fn has_replicas(&self) -> bool {
+        self.offers().len() + self.own.iter().len() > 1
+    }
+
     pub(super) fn is_all_vacant(&self) -> bool {
         self.own.as_ref().is_none_or(|own| own.is_vacant)
             && self.offers().iter().all(|offer| offer.is_vacant)

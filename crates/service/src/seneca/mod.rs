@@ -99,6 +99,14 @@ impl Mode {
     }
 }
 
+/// How a caller has chosen a provider.
+#[derive(Clone, Copy)]
+pub(crate) struct Choice<'a> {
+    pub(crate) pattern: &'a Pattern,
+    /// Whether the caller would rather try another provider than one that is still joining.
+    pub(crate) unless_joining: bool,
+}
+
 /// A received request.
 pub(crate) struct Request<'a> {
     pub(crate) envelope: Envelope<'a>,
@@ -111,6 +119,8 @@ pub(crate) struct Request<'a> {
     pub(crate) deadline: Option<u64>,
     /// The member that the request is meant for, as JSON.
     pub(crate) receiver: Option<&'a str>,
+    /// See [`Choice::unless_joining`].
+    pub(crate) unless_joining: bool,
     /// The message as JSON.
     act: &'a str,
     chosen: Option<&'a str>,
@@ -284,6 +294,7 @@ impl<'a> Request<'a> {
             // A deadline that can't be read must not count as no deadline.
             deadline: line.get("deadline").map(|deadline| deadline.parse().unwrap_or(0)),
             receiver: line.get("receiver"),
+            unless_joining: line.get("unless_joining") == Some("true"),
             act,
             chosen: line.get("chosen"),
             passed: line.get("passed"),
@@ -348,7 +359,7 @@ pub(crate) fn request(
     mode: Option<Mode>,
     timeout: Duration,
     metadata: &Metadata,
-    chosen: Option<&Pattern>,
+    chosen: Option<Choice<'_>>,
     act: &str,
 ) -> String {
     let Metadata { transaction, custom, passed, .. } = metadata;
@@ -364,8 +375,11 @@ pub(crate) fn request(
         push(&mut line, &[r#","mode":"#, mode]);
     }
     // Serializing strings does not fail.
-    if let Some(chosen) = chosen {
-        push(&mut line, &[r#","chosen":"#, &serde_json::to_string(chosen).unwrap_or_default()]);
+    if let Some(Choice { pattern, unless_joining }) = chosen {
+        push(&mut line, &[r#","chosen":"#, &serde_json::to_string(pattern).unwrap_or_default()]);
+        if unless_joining {
+            line.push_str(r#","unless_joining":true"#);
+        }
     }
     if !passed.is_empty() {
         let passed = serde_json::to_string(passed).unwrap_or_default();

@@ -46,6 +46,9 @@ const STOPPING: &str = "the service is stopping, and the sender doesn't wait for
 /// required.
 const KEYS_CHANGED: Refused =
     Refused { reason: "keys_changed", problem: "the keys have changed; open another connection" };
+/// A handler's own calls would have to wait for the join.
+const JOINING: Refused =
+    Refused { reason: code::NOT_JOINED, problem: "this member is still joining" };
 const LATE: Refused =
     Refused { reason: seneca::LATE_REQUEST, problem: "the request arrived after its deadline" };
 const WRONG_RECEIVER: Refused = Refused {
@@ -224,6 +227,9 @@ impl<'a> Requests<'a> {
         if request.receiver.is_some_and(|receiver| !self.is_this_member(receiver)) {
             report(WRONG_RECEIVER);
             return Err(WRONG_RECEIVER);
+        }
+        if request.unless_joining && self.runtime.why_not_joined().is_some() {
+            return Err(JOINING);
         }
         let timeout = request.timeout.unwrap_or(self.runtime.config.timeout).min(LONGEST);
         let Some(deadline) = request.deadline else { return Ok(timeout) };

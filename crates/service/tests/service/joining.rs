@@ -1,11 +1,12 @@
-//! Calls from a node that hasn't joined yet.
+//! Calls from and to a node that hasn't joined yet.
 
 use std::time::Duration;
 
-use grapevine_service::{ActError, Service};
+use grapevine::{Health, Limits, SharedKeys};
+use grapevine_service::{ActError, Failure, Service};
 use serde_json::{Value, json};
 
-use crate::harness::{LONG, by, calm, echo, first, server, with_others};
+use crate::harness::{LONG, by, calm, echo, finds_offers, first, join, server, with_others};
 
 #[test]
 fn only_calls_that_depend_on_other_members_wait_for_an_overdue_join() {
@@ -39,4 +40,40 @@ fn local_action_does_not_answer_before_the_cluster_is_known() {
         general.node().join([specific.node().addr()], LONG).unwrap();
         assert_eq!(by(&patient.join().unwrap().unwrap()), "specific");
     });
+}
+
+#[test]
+fn joining_replicas_only_get_the_calls_that_nobody_else_takes() {
+    let _others = with_others();
+    let caller = first(Service::builder());
+    // The replicas can't finish their join, because they have no room for the shared keys.
+    let shared = SharedKeys::new(caller.node()).unwrap();
+    for key in 0..3 {
+        shared.set(&key.to_string(), "x".repeat(50_000).as_str()).unwrap();
+    }
+    let healthy = join(&caller, server());
+    healthy.wait_joined(LONG).unwrap();
+    let joining = [(); 2].map(|()| {
+        let mut limits = Limits::default();
+        limits.total_bytes = 120_000;
+        server().gossip(calm().limits(limits).seed(caller.node().addr())).start().unwrap()
+    });
+    for replica in &joining {
+        for pattern in ["cmd:cold", "cmd:refused", "cmd:order"] {
+            echo(replica, pattern, "joining");
+        }
+    }
+    healthy
+        .add("cmd:refused", |_: Value| Err::<(), _>(Failure::new("no", "no").not_run()))
+        .unwrap();
+    echo(&healthy, "cmd:order", "healthy");
+    finds_offers(&caller, "cmd:order", 3);
+
+    let who_answers = |pattern: &str| by(&caller.act(pattern).unwrap()).to_owned();
+    for key in 0..16 {
+        assert_eq!(who_answers("cmd:order"), "healthy");
+        assert_eq!(who_answers(&format!("cmd:order,shard$:{key}")), "healthy");
+    }
+    assert_eq!(["cmd:cold", "cmd:refused"].map(who_answers), ["joining"; 2]);
+    assert!(joining.iter().all(|replica| replica.node().health() == Health::Joining));
 }

@@ -7,7 +7,9 @@ use std::thread;
 use grapevine_service::Service;
 use serde_json::{Value, json};
 
-use crate::harness::{Fake, by, echo, finds_offers, first, join, refusing, server, with_others};
+use crate::harness::{
+    Fake, LONG, by, echo, finds_offers, first, join, refusing, server, with_others,
+};
 
 /// Returns the provider of each key.
 fn places(caller: &Service, keys: std::ops::Range<usize>) -> BTreeMap<usize, String> {
@@ -23,6 +25,7 @@ fn places(caller: &Service, keys: std::ops::Range<usize>) -> BTreeMap<usize, Str
 
 fn provider(seed: &Service, name: &str) -> Service {
     let provider = join(seed, server());
+    provider.wait_joined(LONG).unwrap();
     echo(&provider, "a:1", name);
     provider
 }
