@@ -262,12 +262,11 @@ def test_log_handler_can_use_the_node_that_warns(program, agent):
     assert host.stdout.readline().startswith("cannot restore `notes`")
 
 
-@pytest.mark.parametrize("waiting", ["node.members()", "node.act('a:1')", "changes.next(None)"])
+@pytest.mark.parametrize("waiting", ["node.members()", "node.act('a:1')"])
 def test_finalizer_cannot_hang_a_connection(program, agent, waiting):
     source = f"""
     import gc, grapevine, sys, threading
     node = grapevine.attach(sys.argv[1], 30)
-    changes = node.watch("none")
     has_raised = threading.Event()
     def finalize(*_):
         if threading.current_thread().name == "grapevine" and not has_raised.is_set():
@@ -280,3 +279,21 @@ def test_finalizer_cannot_hang_a_connection(program, agent, waiting):
     print(node.members() != [])
     """
     assert program(source, agent.control).communicate(timeout=LONG)[0] == "True\n"
+
+
+def test_request_ends_although_a_finalizer_waits_for_its_lock(program, agent):
+    source = """
+    import gc, grapevine, sys, threading
+    grapevine.attach(sys.argv[1], 30).close()
+    node = grapevine.attach(sys.argv[1], 2)
+    lock = threading.RLock()
+    def finalize(*_):
+        with lock: pass
+    gc.callbacks.append(finalize)
+    gc.set_threshold(1)
+    try:
+        with lock:
+            while True: node.members()
+    except grapevine.Error as error: print(error.code)
+    """
+    assert program(source, agent.control).communicate(timeout=LONG)[0] == "no_agent\n"

@@ -25,7 +25,7 @@ from ._log import log
 from ._native import check_control
 from ._types import Error, error_of, reported
 from ._values import dumps, loads
-from ._waiting import STEP, Reply, never_waiting, start_thread
+from ._waiting import STEP, Reply, start_thread
 
 # The delay between connection attempts.
 RETRY = 0.05
@@ -100,6 +100,19 @@ class Request(Reply):
     @property
     def not_run(self) -> bool:
         return not (self.is_sent or self.was_lost)
+
+    def wait(self, timeout: float) -> None:
+        """A finalizer may run on the link's thread, or block it with a lock that we hold."""
+        if self.link and self.link.is_own_thread():
+            raise RuntimeError(
+                "cannot wait on the thread that talks to the agent, so the request may not take "
+                "effect; if a finalizer made it, close the object explicitly instead"
+            )
+        is_overdue = time.monotonic() > self.expires and timeout >= STEP
+        super().wait(timeout)
+        if is_overdue and not self._outcomes:
+            text = "the thread that talks to the agent is blocked, perhaps by a finalizer"
+            self.finish(Error("no_agent", text))
 
     def close(self) -> None:
         super().close()
@@ -245,8 +258,11 @@ class Link:
 
     def join(self) -> None:
         """Waits until a closed link has sent what the socket takes. The thread never blocks."""
-        if self._ended == "closed" and self._thread and self._thread != threading.current_thread():
+        if self._ended == "closed" and self._thread and not self.is_own_thread():
             self._thread.join(STEP)
+
+    def is_own_thread(self) -> bool:
+        return self._thread is not None and self._thread.ident == threading.get_ident()
 
     def abandon(self) -> None:
         self._ended = "forked"
@@ -280,7 +296,6 @@ class Link:
             self._disconnect(error)
         self._expire(now)
 
-    @never_waiting()
     def _run(self) -> None:
         try:
             while not self._ended:

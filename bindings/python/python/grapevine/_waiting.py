@@ -26,7 +26,7 @@ from collections.abc import Generator, Iterator
 from typing import Any, Callable, TypeVar
 
 from . import _native
-from ._forks import in_child, notice_fork, unshared_pair
+from ._forks import notice_fork, unshared_pair
 from ._types import Error, milliseconds
 
 Result = TypeVar("Result")
@@ -43,10 +43,6 @@ MAX_POLLING = 16
 # How often a waiter checks its stream while the process is out of descriptors.
 BLIND_STEP = 0.02
 ENDED = ("stopped", "closed")
-
-# The threads that run a connection to the agent. A child may reuse their IDs.
-_never_waiting: set[int] = set()
-in_child.append(_never_waiting.clear)
 
 
 class Reply:
@@ -218,7 +214,6 @@ def take(source: Any, timeout: float | None = None) -> Any:
     """Returns the next item of a source, or None after the timeout."""
     end = math.inf if timeout is None else time.monotonic() + timeout
     while (item := source.take()) is None and (left := end - time.monotonic()) > 0:
-        _check_may_wait()
         if wait := getattr(source, "wait", None):
             wait(min(left, STEP))
         else:
@@ -243,7 +238,6 @@ async def take_async(source: Any) -> Any:
             loop.remove_reader(descriptor)
 
     while (item := source.take()) is None:
-        _check_may_wait()
         with contextlib.ExitStack() as waiting:
             if isinstance(source, Reply):
                 waiting.enter_context(source.listening(wake))
@@ -320,17 +314,6 @@ def suppress_end() -> Iterator[None]:
             raise
 
 
-@contextlib.contextmanager
-def never_waiting() -> Iterator[None]:
-    """Makes waits raise on a thread that they depend on, because a finalizer can run anywhere."""
-    thread = threading.get_ident()
-    _never_waiting.add(thread)
-    try:
-        yield
-    finally:
-        _never_waiting.discard(thread)
-
-
 def start_thread(work: Callable[..., None], *arguments: Any) -> threading.Thread:
     def main() -> None:
         process = os.getpid()
@@ -348,14 +331,6 @@ def poll_readable(descriptor: int, timeout: float) -> None:
     poll = select.poll()
     poll.register(descriptor, select.POLLIN)
     poll.poll(math.ceil(timeout * 1000))
-
-
-def _check_may_wait() -> None:
-    if threading.get_ident() in _never_waiting:
-        raise RuntimeError(
-            "cannot wait on the thread that talks to the agent, so the request may not take "
-            "effect; if a finalizer made it, close the object explicitly instead"
-        )
 
 
 def _poll(source: Any, timeout: float) -> None:
@@ -380,7 +355,6 @@ def _duplicate(source: Any) -> Iterator[int | None]:
 
 def _wait(step: Any) -> Any:
     if isinstance(step, float):
-        _check_may_wait()
         time.sleep(step)
         return None
     with contextlib.closing(source_of(step)) as source:
