@@ -93,8 +93,9 @@ pub(super) struct Tried {
     postponed: Vec<Option<Arc<Provider>>>,
     /// Whether a place has refused the call in this round, but is expected to take it soon.
     should_wait: bool,
-    /// Whether the call has waited for a worker.
-    has_waited: bool,
+    /// After a wait for a worker, the call retries an overloaded place until this time.
+    rush_ends: Option<Instant>,
+    has_met_overload: bool,
     /// The providers that must not be tried again, at least in this round.
     excluded: Vec<Arc<Provider>>,
     /// The providers whose connection broke, perhaps due to a restart. They are tried once more if
@@ -353,7 +354,11 @@ impl Attempt {
                 tried.note_refusal(gone_before().into_error());
                 return None;
             }
-            tried.has_waited = true;
+            if !tried.has_met_overload {
+                // Leave half of the time for the handler, because a refusal beats a timeout.
+                let now = sync::now();
+                tried.rush_ends = Some(now + self.deadline.saturating_duration_since(now) / 2);
+            }
             tried.begin_round(pattern);
         }
     }
@@ -674,8 +679,9 @@ impl Tried {
             return;
         }
         // The calls that have waited arrive together, and may not all fit in the new inbox.
-        if self.has_waited && error.code() == code::OVERLOADED {
-            self.should_wait = true;
+        if error.code() == code::OVERLOADED {
+            self.has_met_overload = true;
+            self.should_wait |= self.rush_ends.is_some_and(|end| sync::now() < end);
         }
         self.reason = match error {
             ActError::Overloaded { .. } => "the provider is overloaded",

@@ -164,6 +164,19 @@ fn calls_that_have_waited_are_answered_while_new_ones_are_refused() {
 }
 
 #[test]
+fn overload_fails_promptly_once_no_other_worker_is_expected() {
+    let _others = with_others();
+    let (caller, busy) = caller_and_provider(server());
+    let worker = start_worker(&busy);
+    finds_offers(&caller, GERMAN, 1);
+    caller.call(GERMAN).tell().unwrap();
+    start_worker(&caller).withdraw(None, ms(300));
+    let error = caller.call(GERMAN).timeout(LONG).send::<Value>().unwrap_err();
+    assert_eq!((error.code(), worker.waiting()), ("overloaded", 1));
+    assert!(busy.stats().requests < 40, "the call has kept trying");
+}
+
+#[test]
 fn waiting_calls_fall_back_once_the_pattern_is_no_longer_offered() {
     let _others = with_others();
     let (caller, host) = caller_and_provider(server());
