@@ -390,14 +390,15 @@ impl Attempt {
         offer.map(Place::Remote).or(own.map(Place::Local))
     }
 
-    /// Whether any of these places is neither ejected nor in backoff.
+    /// Whether any of these places answers calls and isn't ejected. A silent member is what usually
+    /// makes a join slow, and it may be the other replica.
     fn has_healthy_place<'a>(
         &self,
         own: Option<&Target>,
         offers: impl Iterator<Item = &'a Offer>,
     ) -> bool {
         let now = sync::now();
-        let ready = offers.filter(|it| it.provider.backoff(now).is_zero());
+        let ready = offers.filter(|it| it.provider.is_responsive(now));
         let mut records = ready.map(|it| &it.record).chain(own.map(|own| &own.action.record));
         records.any(|record| !self.health_in(record).is_ejected())
     }

@@ -32,6 +32,8 @@ const SENDS: usize = 4;
 const BACKOFFS: [u64; 8] = [1, 1, 2, 3, 5, 8, 13, 21];
 /// The backoff after further failures.
 const LONGEST_BACKOFF: Duration = Duration::from_secs(30);
+/// A provider that has calls but answers none for this long may have hung.
+const STALL: Duration = Duration::from_millis(250);
 
 /// A provider, shared by the calls to it.
 pub(crate) struct Provider {
@@ -56,6 +58,8 @@ pub(crate) struct Provider {
     calls: AtomicU64,
     unanswered: AtomicU64,
     in_flight: AtomicU64,
+    /// When the first call since the latest answer began.
+    silent_since: Mutex<Option<Instant>>,
 }
 
 /// The member that a provider runs on.
@@ -135,6 +139,7 @@ impl Provider {
             calls: AtomicU64::new(0),
             unanswered: AtomicU64::new(0),
             in_flight: AtomicU64::new(0),
+            silent_since: Mutex::default(),
         }
     }
 
@@ -158,6 +163,7 @@ impl Provider {
         write: impl Fn() -> String,
     ) -> Reply {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
+        self.silent_since.lock().get_or_insert_with(sync::now);
         let reply = match self.connection(deadline) {
             Ok(connection) => self.send(&connection, deadline, awaited, write),
             Err(reply) => {
@@ -175,7 +181,17 @@ impl Provider {
             }
         };
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
+        if let Reply::Result(_) | Reply::Error(_) = reply {
+            *self.silent_since.lock() = None;
+        }
         reply
+    }
+
+    /// Whether the provider is neither in backoff nor stalled.
+    pub(crate) fn is_responsive(&self, now: Instant) -> bool {
+        let is_silent = self.silent_since.lock().is_some_and(|since| now > since + STALL);
+        let is_stalled = is_silent && self.in_flight() > 0;
+        !is_stalled && self.backoff(now).is_zero()
     }
 
     fn send(

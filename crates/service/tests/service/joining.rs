@@ -6,7 +6,9 @@ use grapevine::{Health, Limits, SharedKeys};
 use grapevine_service::{ActError, Failure, Service};
 use serde_json::{Value, json};
 
-use crate::harness::{LONG, by, calm, echo, finds_offers, first, join, server, with_others};
+use crate::harness::{
+    Gate, LONG, by, calm, echo, finds_offers, first, join, server, until, with_others,
+};
 
 #[test]
 fn only_calls_that_depend_on_other_members_wait_for_an_overdue_join() {
@@ -59,13 +61,14 @@ fn joining_replicas_only_get_the_calls_that_nobody_else_takes() {
         server().gossip(calm().limits(limits).seed(caller.node().addr())).start().unwrap()
     });
     for replica in &joining {
-        for pattern in ["cmd:cold", "cmd:refused", "cmd:order"] {
+        for pattern in ["cmd:cold", "cmd:refused", "cmd:hung", "cmd:order"] {
             echo(replica, pattern, "joining");
         }
     }
     healthy
         .add("cmd:refused", |_: Value| Err::<(), _>(Failure::new("no", "no").not_run()))
         .unwrap();
+    let gate = Gate::new(&healthy, "cmd:hung");
     echo(&healthy, "cmd:order", "healthy");
     finds_offers(&caller, "cmd:order", 3);
 
@@ -75,5 +78,14 @@ fn joining_replicas_only_get_the_calls_that_nobody_else_takes() {
         assert_eq!(who_answers(&format!("cmd:order,shard$:{key}")), "healthy");
     }
     assert_eq!(["cmd:cold", "cmd:refused"].map(who_answers), ["joining"; 2]);
+    std::thread::scope(|scope| {
+        let mut calls = Vec::new();
+        until("a call gets past the replica that hangs", || {
+            calls.push(scope.spawn(|| who_answers("cmd:hung")));
+            std::thread::sleep(Duration::from_millis(100));
+            calls.iter().any(|call| call.is_finished())
+        });
+        gate.open();
+    });
     assert!(joining.iter().all(|replica| replica.node().health() == Health::Joining));
 }
