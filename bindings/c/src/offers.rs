@@ -94,10 +94,9 @@ pub unsafe extern "C" fn gv_reply_error_with(
         // SAFETY: the caller follows the contract in grapevine.h.
         let (code, reason, details) =
             unsafe { (text("code", code)?, text("text", reason)?, optional("details", details)?) };
-        let mut failure = Failure::new(code, reason);
-        if let Some(details) = details.as_deref().map(json::parse) {
-            failure = failure.with_details(details.map_err(|error| not_json("details", &error))?);
-        }
+        let failure = borrow(calls)?
+            .failure(&code, &reason, details.as_deref().unwrap_or("null"))
+            .map_err(|error| not_json("details", &error))?;
         answer(calls, id, Err(if not_run == 0 { failure } else { failure.not_run() }))
     })
 }

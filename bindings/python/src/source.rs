@@ -102,10 +102,7 @@ impl Source {
         details: &str,
         not_run: bool,
     ) -> Result<()> {
-        let failure = match json::parse(details)? {
-            serde_json::Value::Null => Failure::new(code, text),
-            details => Failure::new(code, text).with_details(details),
-        };
+        let failure = self.with_inbox(|inbox| inbox.failure(code, text, details))??;
         let failure = if not_run { failure.not_run() } else { failure };
         self.with_inbox(|inbox| _ = inbox.answer(call, Err(failure)))
     }

@@ -144,6 +144,9 @@ impl ActError {
 pub(crate) const NOT_A_RESULT: &str =
     r#"it is not an object, an array or null; wrap the value, as in {"value": 5}"#;
 
+pub(crate) const NO_DETAILS: &str =
+    " (the error's details were dropped; raise `service.buffered_bytes`)";
+
 /// The error codes used on the wire.
 pub(crate) mod code {
     pub(crate) const NOT_FOUND: &str = "act_not_found";

@@ -9,6 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::RecvTimeoutError;
 use grapevine::support::PollSignal;
 use grapevine::{Error, Pollable};
+use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::actions::Action;
@@ -17,11 +18,13 @@ use crate::actions::queue::{IncomingCall, Queue};
 use crate::cluster;
 use crate::config::config;
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::{Failure, NO_DETAILS};
 use crate::handle::{Service, remove_action};
+use crate::json;
 use crate::lock::Mutex;
 use crate::pattern::{IntoPattern, Pattern};
 use crate::runtime::Runtime;
+use crate::seneca::json::parsed_bytes;
 use crate::threads;
 
 /// The longest that a pattern stays on offer without an inbox.
@@ -240,6 +243,20 @@ impl Inbox {
     /// array or null. Returns `false` if the call is no longer waiting.
     pub fn answer(&self, id: u64, answer: Result<Box<RawValue>, Failure>) -> bool {
         self.queue.answer(id, answer)
+    }
+
+    /// Creates a failure whose details are given as JSON, and are dropped if they would take too
+    /// much memory. Not public API.
+    #[doc(hidden)]
+    pub fn failure(&self, code: &str, message: &str, details: &str) -> serde_json::Result<Failure> {
+        // A response contains the details twice.
+        if parsed_bytes::<Value>(details) > self.service.runtime().budget.half() / 2 {
+            return Ok(Failure::new(code, [message, NO_DETAILS].concat()));
+        }
+        Ok(match json::parse(details)? {
+            Value::Null => Failure::new(code, message),
+            details => Failure::new(code, message).with_details(details),
+        })
     }
 
     /// Returns the context of an unanswered call.

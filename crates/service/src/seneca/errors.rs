@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::error::{ActError, Failure, NOT_A_RESULT, code};
+use crate::error::{ActError, Failure, NO_DETAILS, NOT_A_RESULT, code};
 use crate::message::Message;
 use crate::net::budget::{MemoryBudget, Reservation};
 use crate::pattern::compare::{Compared, as_text};
@@ -41,7 +41,6 @@ const MAX_QUOTED_VALUES: usize = 1_024;
 const SMALL_ERROR_BYTES: usize = 16 << 10;
 /// Seneca wraps a handler's error in up to this many others.
 const WRAPPERS: usize = 2;
-const NO_DETAILS: &str = " (the error's details were dropped; raise `service.buffered_bytes`)";
 
 /// Returns an error with the fields that Seneca clients need. They pass it through unchanged if
 /// `seneca` is true, or `eraro` in version 0.9.

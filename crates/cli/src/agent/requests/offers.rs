@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use grapevine::{RecvTimeoutError, Value};
+use grapevine::RecvTimeoutError;
 use grapevine_embed::whole_milliseconds;
 use grapevine_service::{Failure, Inbox, InboxError, Pattern};
 use serde::Deserialize;
@@ -55,7 +55,7 @@ pub struct CallReply {
 struct ErrorFields {
     code: Option<String>,
     message: String,
-    details: Option<Value>,
+    details: Option<Box<RawValue>>,
     #[serde(default)]
     not_run: bool,
     /// Whether `not_run` is about a nested request, whose error the client has passed on.
@@ -125,18 +125,22 @@ impl Offers {
     /// Forwards the client's reply to the caller.
     pub fn reply(&self, CallReply { call, result, error }: CallReply) -> Result<Reply, ReplyError> {
         let bad = |text: &str| ReplyError::new("bad_request", format!("reply: {text}"));
+        let unknown = || {
+            let text = format!(
+                "call {call} is not waiting for a reply; it was already answered or timed out"
+            );
+            ReplyError::new("unknown_call", text)
+        };
+        let inbox = self.inbox.as_ref().ok_or_else(unknown)?;
         let answer = match (result, error) {
             (Some(_), Some(_)) => return Err(bad("send a `result` or an `error`, not both")),
             (None, Some(ErrorFields { code, message, details, not_run, reported })) => {
-                let failure =
-                    Failure::new(code.unwrap_or_else(|| "act_execute".to_owned()), message);
-                let failure = if not_run && !reported { failure.not_run() } else { failure };
-                Err(match details {
-                    Some(details) => {
-                        failure.with_details(serde_json::to_value(details).unwrap_or_default())
-                    }
-                    None => failure,
-                })
+                let code = code.as_deref().unwrap_or("act_execute");
+                let details = details.as_deref().unwrap_or(RawValue::NULL);
+                let failure = inbox
+                    .failure(code, &message, details.get())
+                    .map_err(|error| bad(&format!("details: {error}")))?;
+                Err(if not_run && !reported { failure.not_run() } else { failure })
             }
             (result, None) => {
                 let result = result.unwrap_or_else(|| RawValue::NULL.to_owned());
@@ -149,11 +153,8 @@ impl Offers {
                 Ok(result)
             }
         };
-        if !self.inbox.as_ref().is_some_and(|inbox| inbox.answer(call, answer)) {
-            let text = format!(
-                "call {call} is not waiting for a reply; it was already answered or timed out"
-            );
-            return Err(ReplyError::new("unknown_call", text));
+        if !inbox.answer(call, answer) {
+            return Err(unknown());
         }
         Ok(Reply::Done {})
     }

@@ -291,6 +291,21 @@ fn concurrent_callers_receive_their_own_results() {
     }
 }
 
+#[test]
+fn details_that_would_exceed_the_memory_budget_are_dropped() {
+    let agent = serving(&["cmd:echo=cat"], &[]);
+    let mut program = agent.connect();
+    serve(&mut program, "a:1");
+    let mut talk = agent.connect();
+    send(&mut talk, 0, act("a:1"));
+    let error = json!({"code": "bad_rows", "message": "no", "details": vec![[[0]]; 40_000]});
+    let (call, ..) = next_call(&mut program);
+    program.done(json!({"do": "reply", "call": call, "error": error}));
+    let error = talk.reply()["error"].take();
+    assert!(error["code"] == "bad_rows" && error.get("details").is_none());
+    assert!(error["message"].as_str().unwrap().contains("details were dropped"));
+}
+
 /// Other calls to the agent are not affected.
 #[test]
 #[ignore = "slow"]
