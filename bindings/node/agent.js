@@ -17,6 +17,8 @@ const { onAbort, startTimer } = require('./waiting')
 /** The requests that run an action. */
 const CALL_REQUESTS = new Set(['act', 'act_all', 'tell_all'])
 const NO_CALLER = { resolve() {}, reject() {} }
+// How many calls per pattern may be in progress. A waiting handler costs us no thread.
+const CAPACITY = 1024
 // Limits the memory for one request. The agent has its own limit for messages.
 const MAX_LINE_BYTES = 64 << 20
 // Any single value fits in a reply or an event, even at 16 MiB and eight times that as JSON.
@@ -158,7 +160,7 @@ class Agent {
   /** Offers a pattern, given as an object. Its calls arrive as events. */
   serve(pattern, deadline) {
     this.#hasServed = true
-    return this.request('serve', { pattern: JSON.stringify(pattern) }, deadline)
+    return this.request('serve', { pattern: JSON.stringify(pattern), capacity: CAPACITY }, deadline)
   }
 
   /** Answers a call with `{result}` or `{error}`. Never throws. */

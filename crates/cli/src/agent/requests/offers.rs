@@ -16,8 +16,9 @@ use crate::agent::running::Agent;
 use crate::lines::Writer;
 use crate::protocol::{EventLine, Reply, ReplyError, line};
 
-/// The maximum number of calls that can wait for one client.
-const CALLS: usize = 128;
+/// How many calls per pattern can wait for one client, by default and at most.
+const DEFAULT_CAPACITY: usize = 128;
+const MAX_CAPACITY: usize = 1_024;
 const TIMEOUT: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(1)..=Duration::from_secs(86_400);
 
@@ -30,6 +31,7 @@ pub struct Serve {
     pattern: Pattern,
     timeout_ms: Option<u64>,
     worker: Option<u64>,
+    capacity: Option<usize>,
 }
 
 #[derive(Deserialize)]
@@ -86,7 +88,7 @@ impl Offers {
     /// Serves a pattern: matching messages are sent to the client.
     pub fn serve(
         &mut self,
-        Serve { pattern, timeout_ms, worker }: Serve,
+        Serve { pattern, timeout_ms, worker, capacity }: Serve,
     ) -> Result<Reply, ReplyError> {
         let worker = worker.unwrap_or(self.worker);
         if self.inbox.is_some() && worker != self.worker {
@@ -101,11 +103,16 @@ impl Offers {
             );
             return Err(ReplyError::new("bad_request", text));
         }
+        let capacity = capacity.unwrap_or(DEFAULT_CAPACITY);
+        if !(1..=MAX_CAPACITY).contains(&capacity) {
+            let text = format!("serve: capacity is {capacity}; the range is 1 to {MAX_CAPACITY}");
+            return Err(ReplyError::new("bad_request", text));
+        }
         let inbox = match &self.inbox {
             Some(inbox) => inbox,
             None => {
                 self.worker = worker;
-                let inbox = Arc::new(self.agent.service.worker_inbox(CALLS, worker));
+                let inbox = Arc::new(self.agent.service.worker_inbox(capacity, worker));
                 let calls = inbox.clone();
                 let writer = self.writer.clone();
                 thread::Builder::new()
