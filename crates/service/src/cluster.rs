@@ -1,6 +1,7 @@
 //! Publishes this service's actions to the cluster, and watches what other nodes publish.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use grapevine::{
     Error, Event, EventFilter, EventKind, Extension, Node, PeerAddr, Subscription, TryRecvError,
@@ -12,8 +13,11 @@ use crate::client::directory::{Advertisement, EXTENSION, KEY, PATTERNS};
 use crate::config::{ServiceConfig, config};
 use crate::pattern::Pattern;
 use crate::runtime::Runtime;
-use crate::sync::select;
+use crate::sync::{after, never, select};
 use crate::work::Phase;
+
+/// How long after the join an application has to add its actions, before its pins are checked.
+const STARTUP_TIME: Duration = Duration::from_secs(5);
 
 /// Publishes the patterns that other nodes can call now.
 pub(super) fn publish(runtime: &Runtime) -> Result<(), Error> {
@@ -93,7 +97,7 @@ pub(super) fn log_address(runtime: &Runtime) {
     }
 }
 
-/// Selects the events that can affect another node's actions.
+/// Selects the events that can affect another node's actions, and the end of this node's join.
 pub(super) fn membership() -> EventFilter {
     let kinds = [
         EventKind::PeerAlive,
@@ -104,6 +108,7 @@ pub(super) fn membership() -> EventFilter {
         EventKind::Delete,
         EventKind::Expire,
         EventKind::NewPeer,
+        EventKind::Ready,
     ];
     EventFilter::all().kinds(kinds).key_prefix(KEY)
 }
@@ -112,11 +117,16 @@ pub(super) fn membership() -> EventFilter {
 pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAddr) {
     let node = &runtime.node;
     let mut published_as = None;
+    let mut pin_check = never();
     runtime.directory.refresh_all(node);
     loop {
         let event = select! {
             recv(events.readable()) -> _ => events.try_recv(),
             recv(runtime.ended) -> _ => return,
+            recv(pin_check) -> _ => {
+                runtime.warn_of_empty_pins();
+                continue;
+            }
         };
         // If this node's address changes, we see an update to its own entry.
         let me = node.addr();
@@ -130,6 +140,7 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
         match event {
             Ok(Event::Stopped { .. }) | Err(TryRecvError::Disconnected) => break,
             Err(TryRecvError::Empty) => {}
+            Ok(Event::Ready) => pin_check = after(STARTUP_TIME),
             Ok(Event::Missed { .. }) => {
                 events.skip_waiting();
                 runtime.directory.refresh_all(node);

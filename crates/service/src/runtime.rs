@@ -147,6 +147,22 @@ impl Runtime {
         }
     }
 
+    pub(super) fn warn_of_empty_pins(&self) {
+        if self.work.phase() > Phase::Running {
+            return;
+        }
+        let actions = self.actions.patterns();
+        for pin in &self.config.pins {
+            if actions.iter().all(|action| self.offered_under(pin, action).is_none()) {
+                log::warn!(
+                    "the pin {pin} offers nothing so far, because no action's pattern includes it; \
+                     to offer an action that lacks one of its keys, use a pin that includes that \
+                     action's whole pattern"
+                );
+            }
+        }
+    }
+
     pub(super) fn is_closed(&self) -> bool {
         self.work.phase() == Phase::Closed
     }

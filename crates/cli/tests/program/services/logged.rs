@@ -60,3 +60,12 @@ fn new_pattern_and_the_loss_of_its_last_provider_are_logged() {
         caller.process.errors().contains(r#""cmd:echo" has lost its last provider"#)
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn pin_that_offers_nothing_causes_one_warning() {
+    let pins = ["--pin", "timeline:list,shard:1;timeline:*;timeline:*,shard:0"];
+    let server = serving(&["timeline:list=cat"], &pins);
+    server.logs("the pin shard:0,timeline:* offers nothing");
+    assert_eq!(server.terminate().err.matches("offers nothing").count(), 1);
+}
