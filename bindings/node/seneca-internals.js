@@ -2,17 +2,24 @@
 // Everything that depends on Seneca's internals. None of it writes to Seneca's router, where other
 // members' patterns would change how the application's own patterns match.
 
-const VERSIONS = /^(3\.38\.\d+|4\.0\.0-rc5)$/
+const { refused } = require('./errors')
+const { Pattern, PatternIndex } = require('./seneca-patterns')
+
+const VERSIONS = /^(3\.(2[7-9]|[3-9]\d)\.\d+|4\.0\.0-rc5)$/
 const INTERNALS = ['order.add.add', 'private$.actdef', 'private$.ge.gate', 'private$.stats.actmap']
 
 /** For each instance, the hooks of its latest member, such as a second try after a failed start. */
 const installed = new WeakMap()
+/** For each instance, the pins of `seneca.client({ type: 'grapevine' })`. */
+const declared = new WeakMap()
+/** The actions that `seneca.wrap` has put around clients. */
+const wrappers = new WeakSet()
 
 class Internals {
   #seneca
 
   constructor(seneca) {
-    const advice = 'Gossip(seneca) needs an instance of Seneca 3.38 or 4.0.0-rc5'
+    const advice = 'Gossip(seneca) needs an instance of Seneca 3 (from 3.27) or 4.0.0-rc5'
     if (!seneca?.root) throw new TypeError(advice)
     if (!VERSIONS.test(seneca.version)) throw new TypeError(`${advice}, not ${seneca.version}`)
     for (const path of INTERNALS) {
@@ -20,12 +27,14 @@ class Internals {
       if (!value) throw new TypeError(`${advice}, unmodified; this one has no ${path}`)
     }
     this.#seneca = seneca.root
+    if (!declared.has(this.#seneca)) this.#addTransport()
   }
 
   /**
    * `choose(delegate, msg, local)` returns the action that runs a message. `adopt(action, fields,
    * isStrict)` gets each action, now and when one is added. `prepare` replaces the functions `run`
-   * and `onTimeout` of each message that is queued.
+   * and `onTimeout` of each message that is queued. `send(pin, message)` gets the messages of our
+   * clients.
    */
   install(hooks) {
     const seneca = this.#seneca
@@ -46,6 +55,31 @@ class Internals {
     }
   }
 
+  /** The pins of the application's clients of our type that match a message. */
+  declaredPins(msg) {
+    return declared.get(this.#seneca).matching(msg)
+  }
+
+  /** Call this after a `wrap`, because Seneca doesn't record which actions that has added. */
+  markWrappedClients(pins) {
+    for (const pattern of [pins].flat().flatMap((pin) => this.#seneca.list(pin))) {
+      const action = this.#seneca.find(pattern, { exact: true })
+      if (action?.priordef?.raw && isClient(action.priordef)) wrappers.add(action)
+    }
+  }
+
+  /** Whether only priors lie between the action that `sender` has started and a delegate's. */
+  isPriorChain(sender, delegate) {
+    const isDirect = this.#seneca.options().prior?.direct
+    for (let inner = delegate; ; inner = Object.getPrototypeOf(inner)) {
+      const { act } = inner.private$
+      const outer = Object.getPrototypeOf(inner).private$.act
+      if (outer === sender.private$.act) return true
+      const isPrior = isDirect ? act.def === outer.def.priordef : act.meta.prior
+      if (act !== outer && !isPrior) return false
+    }
+  }
+
   /** The action that plain Seneca would run for a message, if any. */
   findLocal(msg) {
     return this.#seneca.find(msg, { exact: false })
@@ -60,9 +94,7 @@ class Internals {
 
   /** Creates an action that is not in the router, and calls `run({seneca, msg, meta, reply})`. */
   define({ pattern, plugin = {} }, run) {
-    function func(msg, reply) {
-      run({ seneca: this, msg, meta: this.private$.act.meta, reply })
-    }
+    const func = actionFunction(run)
     const id = `grapevine/${pattern}`
     this.#countCalls(pattern)
     const { name: plugin_name, tag: plugin_tag, fullname: plugin_fullname } = plugin
@@ -101,6 +133,21 @@ class Internals {
     this.#seneca.private$.stats.actmap[pattern] ??= { calls: 0, done: 0, fails: 0, time: {} }
   }
 
+  #addTransport() {
+    const seneca = this.#seneca
+    declared.set(seneca, new PatternIndex())
+    const send = actionFunction((message) => {
+      if (!installed.has(seneca)) throw refused('no_agent', 'call start() before you use a client')
+      installed.get(seneca).send(new Pattern(message.seneca.private$.act.def.raw), message)
+    })
+    seneca.add('role:transport,hook:client,type:grapevine', ({ id }, reply) => {
+      // Unlike the pins in the message, these have been through `seneca.translate`.
+      for (const { client, func, raw } of Object.values(seneca.private$.actdef))
+        if (client && func.id === id) declared.get(seneca).add(new Pattern(raw))
+      reply(null, { send })
+    })
+  }
+
   #interceptFind() {
     const seneca = this.#seneca
     const find = seneca.find.bind(seneca)
@@ -135,10 +182,31 @@ class Internals {
   }
 }
 
-/** Whether a message must run in this process, and without waiting for the cluster. */
-function staysLocal({ fixedmeta }, msg) {
-  const isBuiltIn = msg.role === 'seneca' || msg.sys === 'seneca'
-  return isBuiltIn || msg.local$ || msg.direct$ || fixedmeta?.local || fixedmeta?.direct
+function actionFunction(run) {
+  return function (msg, reply) {
+    run({ seneca: this, msg, meta: this.private$.act.meta, reply })
+  }
 }
 
-module.exports = { Internals, staysLocal }
+/** Whether an action is one of `seneca.client()`, or a wrapper of one. */
+function isClient(action) {
+  return Boolean(action.client || action.client_pattern) || wrappers.has(action)
+}
+
+/** Whether an action was added on top of a client of our type, with the same pattern. */
+function overridesClient({ pattern, priordef: prior }) {
+  if (!prior?.raw || prior.pattern !== pattern) return false
+  return prior.client ? /\btype:grapevine\b/.test(prior.func.id) : overridesClient(prior)
+}
+
+/** Whether a pattern or a message is one of Seneca's own. */
+function isBuiltIn({ role, sys, cmd, hook }) {
+  const makesClient = role === 'transport' && (cmd ?? hook) === 'client'
+  return role === 'seneca' || sys === 'seneca' || makesClient
+}
+
+function isMarkedLocal({ fixedmeta }, msg) {
+  return msg.local$ || msg.direct$ || fixedmeta?.local || fixedmeta?.direct
+}
+
+module.exports = { Internals, isBuiltIn, isClient, isMarkedLocal, overridesClient }

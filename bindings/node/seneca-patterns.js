@@ -29,6 +29,16 @@ class Pattern {
     return this.name === other.name || (this.matches(other.fields) && other.beats(this))
   }
 
+  /** Whether the two patterns have a key in common, or one of them matches everything. */
+  isRelatedTo(other) {
+    const hasCatchAll = this.name === '' || other.name === ''
+    return hasCatchAll || this.pairs.some(({ key }) => Object.hasOwn(other.fields, key))
+  }
+
+  isAmong(patterns) {
+    return patterns.some(({ name }) => name === this.name)
+  }
+
   /** Whether this pattern wins if a message matches both. */
   beats(other) {
     return precedence(this, other) < 0
@@ -68,9 +78,11 @@ class PatternIndex {
   #choices = new Map()
 
   constructor(patterns = []) {
-    for (const pattern of patterns) {
-      pattern.pairs.reduce((node, pair) => node.#branch(pair), this).#pattern = pattern
-    }
+    for (const pattern of patterns) this.add(pattern)
+  }
+
+  add(pattern) {
+    pattern.pairs.reduce((node, pair) => node.#branch(pair), this).#pattern = pattern
   }
 
   /** The patterns that match a message, the most specific first. */

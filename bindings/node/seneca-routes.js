@@ -1,6 +1,7 @@
 'use strict'
 // The patterns of a Seneca instance and of its cluster, and the rules for choosing among them.
 
+const { isClient, overridesClient } = require('./seneca-internals')
 const { PatternIndex, precedence } = require('./seneca-patterns')
 
 // How many withdrawn patterns are remembered because local actions override them.
@@ -35,6 +36,12 @@ class Routes {
     return Array.from(this.#pinned.values(), ({ pattern }) => pattern).sort(precedence)
   }
 
+  /** The pins under which nothing is offered. */
+  emptyPins() {
+    const offered = this.toOffer()
+    return this.#pins.filter((pin) => !offered.some((pattern) => pin.covers(pattern)))
+  }
+
   /** Records what the cluster offers. Unless the list `isComplete`, nothing counts as withdrawn. */
   setOffered(patterns, { isComplete }) {
     const names = new Set(patterns.map(({ name }) => name))
@@ -47,6 +54,10 @@ class Routes {
     }
     this.#offeredIndex = new PatternIndex(this.#offered.values())
     this.#withdrawnIndex = new PatternIndex(this.#withdrawn.values())
+  }
+
+  isPinned(name) {
+    return this.#pinned.has(name)
   }
 
   isOffered({ name }) {
@@ -67,6 +78,19 @@ class Routes {
   }
 
   /**
+   * The `remote` pattern, if any, that gets a message from the client with this pin. The call must
+   * `skip` this process and its replicas, and whatever has nothing to do with the pin. If it
+   * continues an incoming call, `route` is that call's.
+   */
+  clientRouteFor(pin, msg, route) {
+    this.#pinnedIndex ??= new PatternIndex(this.toOffer())
+    const offered = this.#offeredIndex.matching(msg)
+    const own = this.#pinnedIndex.matching(msg)
+    const open = openTo(route, offered).filter((it) => it.isRelatedTo(pin) && !it.isAmong(own))
+    return { remote: open[0], skip: [...own, ...offered.filter((it) => !open.includes(it))] }
+  }
+
+  /**
    * The action for an incoming call: the one that the agent has chosen, or a more specific version
    * that it has missed. That happens if a plugin has added it while the call was waiting, or if
    * only Seneca's router, whose choice is `local`, matches it with a list or a very long text.
@@ -81,9 +105,10 @@ class Routes {
 
   /**
    * The remote pattern, possibly withdrawn, that gets a message after the `last` local prior. Also
-   * returns the patterns that the call must `skip`.
+   * returns the patterns that the call must `skip`. If it continues an incoming call, `route` is
+   * that call's.
    */
-  priorFor(last, msg, { isStrict }) {
+  priorFor(last, msg, { isStrict, route }) {
     const known = [...this.#offeredIndex.matching(msg), ...this.#withdrawnIndex.matching(msg)]
     const others = known.filter(({ name }) => !this.#pinned.has(name)).sort(precedence)
     if (others.length === 0) return {}
@@ -96,7 +121,8 @@ class Routes {
       // Otherwise, each step has to be more general than the last, so that none is repeated.
       return pattern.covers(last) && !own.some(({ action }) => action.pattern === pattern.name)
     }
-    const prior = others.find(isPrior)
+    const open = openTo(route, known)
+    const prior = others.find((pattern) => open.includes(pattern) && isPrior(pattern))
     if (!prior) return {}
     this.#usedAsPrior.add(prior)
     const matching = [...own.map(({ pattern }) => pattern), ...others]
@@ -110,10 +136,14 @@ class Routes {
       { pattern: pin, action: this.#actionBehind(pin) },
       ...[...this.#local.values()].filter(({ pattern }) => pin.covers(pattern)),
     ])
-    // The actions of `seneca.client()` only lead elsewhere.
-    const own = routes.filter(({ action }) => action && !action.client)
+    const own = routes.filter((route) => route.action && !this.#leadsElsewhere(route))
     this.#pinnedCache = new Map(own.map((route) => [route.pattern.name, route]))
     return this.#pinnedCache
+  }
+
+  /** A hook with a client's own pattern counts as its wrapper, unless a pin asks for just that. */
+  #leadsElsewhere({ pattern, action }) {
+    return isClient(action) || (overridesClient(action) && !pattern.isAmong(this.#pins))
   }
 
   #isHidden(remote, msg) {
@@ -137,12 +167,28 @@ class Routes {
 
 /** Whether a pattern may stand in for the `chosen` one, by the rules of LINE_PROTOCOL.md. */
 function mayRun(pattern, { chosen, passed, patternKeys, pins }) {
-  if (!chosen.covers(pattern) || passed.some(({ name }) => name === pattern.name)) return false
+  if (!chosen.covers(pattern) || pattern.isAmong(passed)) return false
   // A pattern that covers all pins, if there are any, replaces the chosen one behind its pin.
   const isOpen = pins.some((pin) => pin.covers(pattern)) || pins.every((pin) => pattern.covers(pin))
   if (!isOpen) return false
   const needsData = patternKeys && pattern.pairs.some(({ key }) => !patternKeys.includes(key))
-  return !needsData || patternKeys.every((key) => Object.hasOwn(pattern.fields, key))
+  return !needsData || hasKeys(pattern, patternKeys)
+}
+
+/**
+ * The `matching` patterns that an incoming call, if any, may be passed on to. As in the agent, its
+ * data can only select a more specific version of the pattern that its caller has named.
+ */
+function openTo(route, matching) {
+  if (!route) return matching
+  const { passed, patternKeys, needsData } = route
+  const [named] = matching.filter((pattern) => !needsData(pattern)).sort(precedence)
+  const isVersion = (pattern) => hasKeys(pattern, patternKeys) && (named?.covers(pattern) ?? true)
+  return matching.filter((it) => !it.isAmong(passed) && (!needsData(it) || isVersion(it)))
+}
+
+function hasKeys({ fields }, keys) {
+  return keys.every((key) => Object.hasOwn(fields, key))
 }
 
 module.exports = { Routes }

@@ -8,7 +8,7 @@ const { currentCall, runFor } = require('./context')
 const { checkOptions, refused } = require('./errors')
 const { Link } = require('./link')
 const { findProgram, givenControl, runningControl } = require('./locate')
-const { Internals, staysLocal } = require('./seneca-internals')
+const { Internals, isBuiltIn, isMarkedLocal } = require('./seneca-internals')
 const { Pattern } = require('./seneca-patterns')
 const { Routes } = require('./seneca-routes')
 const { describeFailure, errorForSeneca, reviveEntities, setOf } = require('./seneca-values')
@@ -75,8 +75,8 @@ class Member {
   #closing
   #isClosed = false
   #backOff = MIN_BACK_OFF_MS
-  // The names of the patterns that were sent to the current agent.
-  #offered = new Set()
+  // The patterns that were sent to the current agent, by name.
+  #offered = new Map()
   #isOfferDue = false
   // The patterns that the cluster offers, by the agent's spelling.
   #parsed = new Map()
@@ -97,7 +97,9 @@ class Member {
     this.#seneca = seneca.root
     this.#internals.interceptMethod('wrap', (wrap, pins) => {
       for (const pin of [pins].flat()) this.#wrapped.add(this.#patternOf(pin))
-      return wrap()
+      const result = wrap()
+      this.#internals.markWrappedClients(pins)
+      return result
     })
   }
 
@@ -129,6 +131,7 @@ class Member {
     this.#pins = this.#pinsOf(options.pin ?? options.pins)
     this.#routes = new Routes(this.#pins)
     this.#watchSeneca()
+    if (this.#pins.length > 0) setTimeout(() => this.#checkPins(), WAIT_MS).unref()
     const started = this.#run()
     // The caller may ignore the result.
     settle(started, done ?? ((error) => error && this.#report(error)))
@@ -333,8 +336,8 @@ class Member {
     const pattern = new Pattern(fields)
     this.#routes.addLocal(pattern, action)
     this.#held.wakeAll()
-    if (action.client) return
-    this.#internals.appendPrior(action, (message) => this.#passOn(pattern, message, { isStrict }))
+    const passOn = (message) => this.#passOn(pattern, message, { isStrict })
+    if (!action.client) this.#internals.appendPrior(action, passOn)
     if (!this.#hasAgent || this.#isOfferDue) return
     // A plugin's actions are offered together, so that they can be put in order.
     this.#isOfferDue = true
@@ -349,9 +352,15 @@ class Member {
     const agent = this.#agent
     const isObserver = this.#options.model === 'observe'
     const requests = []
+    for (const [name, fields] of this.#offered) {
+      if (this.#routes.isPinned(name)) continue
+      // A client has taken the action's place.
+      this.#offered.delete(name)
+      agent.withdraw({ pattern: fields, deadline: new Deadline(0) })
+    }
     for (const { name, fields } of this.#routes.toOffer()) {
       if (this.#offered.has(name)) continue
-      this.#offered.add(name)
+      this.#offered.set(name, fields)
       if (isObserver) requests.push(agent.request('set', { key: OBSERVED + name, value: true }))
       requests.push(agent.serve(fields))
     }
@@ -398,7 +407,7 @@ class Member {
     delete message.__proto__
     // The handler's own messages inherit this field, so they still run while Seneca closes.
     const seneca = this.#seneca.delegate({ closing$: true })
-    seneca[INCOMING] = { call, route: this.#routeOf(event) }
+    seneca[INCOMING] = { call, sender: seneca, route: this.#routeOf(event) }
     // An entity makes its own calls through this delegate, and those are routed as usual.
     const nested = seneca.make$ ? seneca.delegate({ tx$: transaction }) : seneca
     const msg = { ...reviveEntities(nested, clean(message)), ...options }
@@ -411,11 +420,25 @@ class Member {
   }
 
   /** The pattern that the agent has chosen for a call, and what has restricted its choice. */
-  #routeOf({ pattern, passed = [], pattern_keys: patternKeys, pins = [] }) {
+  #routeOf({ pattern, message, passed = [], pattern_keys: patternKeys, pins = [] }) {
     const parse = (text) => this.#parsed.get(text) ?? this.#patternOf(text)
     // A pattern that Seneca cannot parse isn't about any of its actions.
     const parseAll = (texts) => texts.flatMap((text) => attempt(() => parse(text)) ?? [])
-    return { chosen: parse(pattern), passed: parseAll(passed), patternKeys, pins: parseAll(pins) }
+    const isData = (key) => Object.hasOwn(message, key) && patternKeys?.includes(key) === false
+    return {
+      chosen: parse(pattern),
+      passed: parseAll(passed),
+      pins: parseAll(pins),
+      patternKeys,
+      isData,
+      needsData: ({ pairs }) => pairs.some(({ key }) => isData(key)),
+    }
+  }
+
+  /** The route of the incoming call, if any, that a delegate's action continues as a prior. */
+  #continuedRoute(seneca) {
+    const { sender, route } = seneca[INCOMING] ?? {}
+    return sender && this.#internals.isPriorChain(sender, seneca) ? route : undefined
   }
 
   // Actions of other members
@@ -497,14 +520,17 @@ class Member {
   #choose(seneca, msg, local) {
     if (Object.hasOwn(seneca, INCOMING))
       return this.#routes.actionFor(seneca[INCOMING].route, msg, local)
-    if (staysLocal(seneca, msg)) return local
+    if (staysLocal(seneca, msg, local?.pattern && local.raw)) return local
+    if (this.#internals.declaredPins(msg).length > 0) return local
     const remote = this.#routes.remoteFor(msg, local)
     if (local && !remote) this.#warnIfDiverted(local)
     const isUndecided = local ? this.#awaitsCluster : !this.#knowsCluster || this.#isInWaitPeriod
     if (!remote && !isUndecided) return local
     const like = remote ? { pattern: remote.name } : (local ?? { pattern: '' })
     const route = (message) => failOnError(this.#route(local, message), message)
-    return this.#internals.define(like, route)
+    // @seneca/gateway allows a message by this field, so it is empty while the route can change.
+    const msgcanon = remote && !this.#awaitsCluster ? { ...remote.fields } : {}
+    return { ...this.#internals.define(like, route), msgcanon }
   }
 
   get #awaitsCluster() {
@@ -537,20 +563,36 @@ class Member {
     this.#internals.runLocally(local, message, Math.max(timeLeft(message.meta), 1))
   }
 
+  /** Sends a message that Seneca has routed to a client of our type. It never runs here. */
+  async #sendForClient(pin, message) {
+    const route = this.#continuedRoute(message.seneca)
+    const find = () => this.#routes.clientRouteFor(pin, message.msg, route)
+    const mustWait = () => this.#awaitsCluster || (this.#awaitsOffers && !find().remote)
+    if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: false })
+    const { remote, skip } = find()
+    if (remote) return this.#forward(remote, message, { skip, route })
+    const text = `no other member has an action for this message under the pin ${pin.name}`
+    throw this.#problem ?? refused('act_not_found', text)
+  }
+
   /** Runs the remote action, if any, that the `last` action in a chain of local priors overrides. */
-  #passOn(last, message, options) {
+  #passOn(last, message, { isStrict }) {
     const { seneca, msg, meta, reply } = message
     const nothing = meta.dflt ? { ...meta.dflt } : null
-    if (staysLocal(seneca, msg)) return reply(null, nothing)
+    if (staysLocal(seneca, msg, last.name && last.fields)) return reply(null, nothing)
+    const route = this.#continuedRoute(seneca)
+    // Under a declared pin, there are only the priors that Seneca knows.
+    const applies = (pin) => pin.isRelatedTo(last) && (pin.covers(last) || !route?.needsData(pin))
+    if (this.#internals.declaredPins(msg).some(applies)) return reply(null, nothing)
     const passOn = async () => {
-      const find = () => this.#routes.priorFor(last, msg, options)
+      const find = () => this.#routes.priorFor(last, msg, { isStrict, route })
       // A client's hook is probably there for an action whose provider may still be starting.
       const expectsPrior = !meta.fatal && this.#pins.length === 0
       const isMissing = () => expectsPrior && this.#awaitsOffers && !this.#closing && !find().prior
       const mustWait = () => this.#awaitsCluster || isMissing()
       if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: true })
       const { prior, skip } = find()
-      if (prior) await this.#forward(prior, message, skip)
+      if (prior) await this.#forward(prior, message, { skip, route })
       else process.nextTick(reply, null, nothing)
     }
     failOnError(passOn(), message)
@@ -581,6 +623,20 @@ class Member {
     }
   }
 
+  #checkPins() {
+    // Plugins may still be loading.
+    if (!this.#closing) this.#seneca.ready(() => this.#warnOfEmptyPins())
+  }
+
+  #warnOfEmptyPins() {
+    for (const { name } of this.#routes.emptyPins()) {
+      this.#seneca.log.warn(
+        `the pin ${name} offers nothing, because no action's pattern includes it; to offer an ` +
+          "action that lacks one of its keys, use a pin that includes that action's whole pattern",
+      )
+    }
+  }
+
   #warnIfDiverted(action) {
     if (!this.#routes.overrides(action) || this.#checked.has(action)) return
     this.#checked.add(action)
@@ -598,21 +654,26 @@ class Member {
       this.#wrapped.delete(pin)
       this.#seneca.log.warn(
         `wrap('${pin.name}') only covers local actions, so messages for ${remote.name} skip it on ` +
-          `their way to another member; use add('${remote.name}') with this.prior() instead, or ` +
-          'wrap the action where it runs',
+          `their way to another member; call client({ type: 'grapevine', pin: '${pin.name}' }) ` +
+          'before it, or wrap the action where it runs',
       )
     }
   }
 
   /** Has another member run `pattern` or a more specific one, and replies with the result. */
-  async #forward(pattern, { seneca, msg, meta, reply }, skip) {
+  async #forward(pattern, { seneca, msg, meta, reply }, { skip, route } = {}) {
     const request = this.#observed.has(pattern.name) ? 'tell_all' : 'act'
     const call = new OutgoingCall({
       timeout: timeLeft(meta),
       parent: parentOf(seneca),
       detached: Boolean(msg.detached$),
     })
-    const fields = { at_least: pattern, skip, transaction: String(meta.tx) }
+    const fields = {
+      at_least: pattern,
+      skip: skip && [...skip, ...(route?.passed ?? []).filter((it) => !it.isAmong(skip))],
+      transaction: String(meta.tx),
+      ...(route?.patternKeys && keepData(seneca.util.clean(msg), pattern, route)),
+    }
     const result = await this.#calls.send(call, () => this.#send(request, call, msg, meta, fields))
     process.nextTick(reply, null, reviveEntities(this.#seneca, result, msg.ent))
   }
@@ -652,6 +713,7 @@ class Member {
       adopt: (action, fields, isStrict) => this.#adopt(action, fields, isStrict),
       choose: (seneca, msg, local) => this.#choose(seneca, msg, local),
       prepare: keepContext,
+      send: (pin, message) => failOnError(this.#sendForClient(pin, message), message),
     })
     internals.interceptMethod('has', (hasLocal, pattern) => {
       return hasLocal() || this.#routes.isOffered(this.#patternOf(pattern))
@@ -710,6 +772,23 @@ function parentOf(seneca) {
   const call = seneca[INCOMING]?.call
   if (!call) return currentCall()
   return !call.isAnswered || timedOut.has(call) ? call : undefined
+}
+
+/**
+ * Whether a message must run in this process, and without waiting for the cluster. The `pattern` of
+ * its local action, if any, says more about that than its own fields, which may come from a caller.
+ */
+function staysLocal(seneca, msg, pattern) {
+  if (isMarkedLocal(seneca, msg)) return true
+  return pattern ? isBuiltIn(pattern) : !seneca[INCOMING] && isBuiltIn(msg)
+}
+
+/** Splits a message for the `next` pattern, so that the data of an incoming call remains data. */
+function keepData(msg, next, { patternKeys, isData }) {
+  // A hook may have added a key in order to choose the next action.
+  const added = Object.keys(next.fields).filter((key) => !isData(key))
+  const named = [...patternKeys, ...added].map((key) => [key, msg[key]])
+  return { message: Object.fromEntries(named), data: msg }
 }
 
 function failOnError(promise, { reply }) {

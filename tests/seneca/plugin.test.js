@@ -250,7 +250,16 @@ test('calls wait for an overloaded provider', async () => {
   const server = await member({ pin: 'role:api' }, { 'role:api': () => sleep(200).then(() => ({})) })
   const clients = await Promise.all(Array.from({ length: 6 }, () => member({ seeds: [server.addr] })))
   await Promise.all(clients.map(({ act }) => until('it has joined', () => act('role:api').catch(() => false))))
-  await Promise.all(clients.flatMap(({ act }) => Array.from({ length: 100 }, () => act('role:api'))))
+  await Promise.all(clients.flatMap(({ act }) => Array.from({ length: 250 }, () => act('role:api'))))
+})
+
+test('a process can have a thousand calls in progress', async () => {
+  const waiting = []
+  const { client } = await pair('role:api', { 'role:api': () => new Promise((resolve) => waiting.push(resolve)) })
+  const calls = Promise.all(Array.from({ length: 1000 }, () => client.act('role:api')))
+  await until('all have started', () => waiting.length === 1000)
+  for (const resolve of waiting) resolve({})
+  await calls
 })
 
 test('a handler that fails runs only once, whatever its code is', async () => {
@@ -364,7 +373,7 @@ test('a missing program and wrong options are reported', async () => {
   assert.throws(() => start({ keyFile: 'keys' }), /unknown option keyFile/)
   for (const key_file of [undefined, null, '', ' ']) assert.throws(() => start({ key_file }), /key_file is empty/)
   assert.throws(() => Gossip({}), /Seneca/)
-  assert.throws(() => Gossip({ root: {}, version: '3.37.0' }), /not 3.37.0/)
+  assert.throws(() => Gossip({ root: {}, version: '3.26.2' }), /not 3.26.2/)
   assert.throws(() => Gossip({ root: {}, version: '3.38.0' }), /has no order/)
 })
 

@@ -5,7 +5,7 @@ const assert = require('node:assert/strict')
 const { join } = require('node:path')
 const { test } = require('node:test')
 const Gossip = require('../../bindings/node')
-const { FAST, TIMEOUT_MS, act, add, close, fails, folder, member, pair, seneca, startAgent, until } = require('./support')
+const { FAST, Seneca, TIMEOUT_MS, act, add, close, fails, folder, member, pair, seneca, startAgent, until } = require('./support')
 
 const CALM = [...FAST, '--detector-tolerance', '100']
 
@@ -16,23 +16,28 @@ function hook(instance, pattern, onRun) {
   })
 }
 
+function randomChoices() {
+  let state = Number(process.env.SEED ?? 1)
+  const random = () => (state = (Math.imul(state, 1664525) + 1013904223) >>> 0) / 2 ** 32
+  const oneOf = (list) => list[Math.floor(random() * list.length)]
+  const draw = (app, values) => {
+    const pairs = ['cmd', 'kind', 'role'].map((key) => [key, oneOf(values)])
+    return { app, ...Object.fromEntries(pairs.filter(([, value]) => value)) }
+  }
+  return { random, oneOf, draw }
+}
+
+const { Patrun, pattern: nameOf } = Seneca.util
+const route = (patterns, msg) => patterns.reduce((router, it) => router.add(it, it), Patrun({ gex: true })).find(msg)
+// Seneca's own choice, without the dead ends that other patterns cause.
+const best = (patterns, msg) => route(patterns.filter((it) => route([it], msg)), msg)
+const includes = (patterns, pattern) => patterns.some((it) => nameOf(it) === nameOf(pattern))
+
 for (const agent of ['dedicated', 'shared']) {
   test(`random patterns, globs and priors behave as on plain Seneca, with ${agent} agents`, async () => {
-    let state = Number(process.env.SEED ?? 1)
-    const random = () => (state = (Math.imul(state, 1664525) + 1013904223) >>> 0) / 2 ** 32
-    const oneOf = (list) => list[Math.floor(random() * list.length)]
-    const draw = (app, values) => {
-      const pairs = ['cmd', 'kind', 'role'].map((key) => [key, oneOf(values)])
-      return { app, ...Object.fromEntries(pairs.filter(([, value]) => value)) }
-    }
+    const { random, oneOf, draw } = randomChoices()
     const apps = Array.from({ length: 12 }, (_, index) => `a${index}`)
     const drawPatterns = () => apps.flatMap((app) => [0, 1, 2].map(() => draw(app, ['x', 'y', '*', '', '', ''])))
-    const { Patrun, pattern: nameOf } = seneca().util
-    const route = (patterns, msg) =>
-      patterns.reduce((router, it) => router.add(it, it), Patrun({ gex: true })).find(msg)
-    // Seneca's own choice, without the dead ends that other patterns cause.
-    const best = (patterns, msg) => route(patterns.filter((it) => route([it], msg)), msg)
-    const includes = (patterns, pattern) => patterns.some((it) => nameOf(it) === nameOf(pattern))
 
     let runs
     const load = (instance, owner, patterns) => {
@@ -101,6 +106,103 @@ for (const agent of ['dedicated', 'shared']) {
         const msg = draw(app, ['x', 'y', 'x', 'y', 'z', ''])
         for (const caller of members) await check(caller, msg)
       }
+    }
+  })
+
+  /** Starts an agent, and returns its address and the options for members of its cluster. */
+  const startCluster = async (name) => {
+    const control = join(folder, `${agent}-${name}`)
+    const { peer } = await startAgent('--listen', '127.0.0.1:0', '--control', control, ...CALM.slice(2))
+    return { peer, place: { wait: 0, ...(agent === 'shared' ? { control } : { seeds: [peer], args: CALM }) } }
+  }
+
+  test(`random clients, hooks and wrappers behave as on plain Seneca, with ${agent} agents`, async () => {
+    const { oneOf, draw } = randomChoices()
+    const apps = Array.from({ length: 30 }, (_, index) => `a${index}`)
+    const drawPatterns = (count) => apps.flatMap((app) => Array.from({ length: count }, () => draw(app, ['x', '*', '', ''])))
+    const { place } = await startCluster('clients')
+    const remote = drawPatterns(3)
+    const server = await member({ pin: 'app:*', ...place })
+    for (const pattern of remote) server.instance.add(pattern, (_, reply) => reply([nameOf(pattern)]))
+
+    // On plain Seneca, a transport of the same name stands in for the cluster.
+    const send = (msg, reply) => {
+      const chosen = best(remote, msg)
+      reply(chosen ? [nameOf(chosen)] : new Error('no action'))
+    }
+    const plain = seneca({ 'role:transport,hook:client,type:grapevine': () => ({ send }) })
+    const { instance } = await member(place)
+    const pins = []
+    let runs
+    for (const [index, pattern] of drawPatterns(5).entries()) {
+      const method = oneOf(['client', 'client', 'add', 'add', 'wrap'])
+      if (method === 'client') pins.push(pattern)
+      function record(msg, reply) {
+        runs.push(index)
+        this.prior(msg, reply)
+      }
+      for (const it of [plain, instance]) {
+        if (method === 'client') it.client({ type: 'grapevine', pin: pattern })
+        else it[method](pattern, record)
+      }
+    }
+    server.instance.add('app:marker')
+    await until('all are offered', () => instance.has('app:marker'))
+
+    const trace = async (caller, msg) => {
+      runs = []
+      return { result: await act(caller, msg).catch(() => 'error'), runs }
+    }
+    const messages = apps.flatMap((app) => [0, 1, 2, 3, 4, 5].map(() => draw(app, ['x', 'x', 'y', ''])))
+    for (const msg of messages.filter((it) => best(pins, it)))
+      assert.deepEqual(await trace(instance, msg), await trace(plain, msg), nameOf(msg))
+  })
+
+  test(`random chains of hooks run as on plain Seneca whatever the data names, with ${agent} agents`, async (t) => {
+    const { oneOf } = randomChoices()
+    const { peer, place } = await startCluster('data')
+    const hosts = await Promise.all([0, 1, 2].map(() => member({ pin: 'role:*', ...place })))
+    // Unlike Seneca's priors, this node's are chosen by the agent.
+    const node = await Gossip.start({ seed: peer, listen: '127.0.0.1:0', interval: 200, 'detector.tolerance': 100 })
+    t.after(() => node.close())
+    const plain = seneca()
+    const roles = Array.from({ length: 16 }, (_, index) => `r${index}`)
+    let runs
+    await node.serve('admin:reset', () => ['unrelated'])
+    for (const role of roles) {
+      for (const unrelated of [{ role, all: 'yes' }, { role, purge: 'all' }]) await node.serve(unrelated, () => ['unrelated'])
+      await node.serve({ role }, () => [role])
+      plain.add({ role }, (_, reply) => reply([role]))
+      const chain = [{ role, cmd: 'pay' }, { role, cmd: 'pay', v: 2 }, { role, cmd: 'pay', v: 2, w: 3 }]
+      for (const [index, pattern] of chain.entries()) {
+        const record = () => runs.push(index)
+        hook(plain, pattern, record)
+        const kind = oneOf(['node', 'hook', 'client'])
+        const { instance } = hosts[index]
+        if (kind === 'client') instance.client({ type: 'grapevine', pin: { role } })
+        if (kind === 'node') await node.serve(pattern, (msg) => record() && node.act(msg, undefined, { prior: true }))
+        else hook(instance, pattern, record)
+      }
+    }
+    for (const [index, { instance }] of hosts.entries()) instance.add({ role: index })
+    await node.serve('role:3', () => null)
+    for (const role of [0, 1, 2, 3]) {
+      await node.waitFor({ role }, { timeout: TIMEOUT_MS })
+      await until('all are offered', () => hosts.every(({ instance }) => instance.has({ role })))
+    }
+
+    const trace = async (call) => {
+      runs = []
+      return { result: await call(), runs }
+    }
+    const lures = [{ admin: 'reset' }, { all: 'yes' }, { purge: 'all' }, { sys: 'seneca' }, { local$: true }]
+    for (const role of [...roles, ...roles, ...roles]) {
+      const msg = { role, cmd: 'pay', v: 2 }
+      // This much data may select a more specific version.
+      const version = oneOf([{}, { w: 3 }])
+      const data = { ...version, ...oneOf(lures), ...oneOf(lures) }
+      const expected = await trace(() => act(plain, { ...msg, ...version }))
+      assert.deepEqual(await trace(() => node.act(msg, data)), expected, nameOf({ ...msg, ...data }))
     }
   })
 }
@@ -202,7 +304,7 @@ test('a wrapper that a remote action skips causes one warning', async () => {
   client.instance.wrap('role:mail', assert.fail)
   for (let i = 0; i < 3; i++) assert.deepEqual(await client.act('role:mail,cmd:send'), ['sent'])
   assert.equal(warnings.length, 1)
-  assert.match(warnings[0], /use add\('cmd:send,role:mail'\)/)
+  assert.match(warnings[0], /client\({ type: 'grapevine', pin: 'role:mail' }\)/)
 })
 
 test('a handler gets the transaction ID and a message that it can clone', async () => {
@@ -245,4 +347,83 @@ test('a message whose timeout would be fatal does not wait out the join', async 
   const options = { seeds: ['127.0.0.1:1'], args: ['--interval', '5s'] }
   const alone = await member(options, { 'cmd:load': () => ['loaded'] })
   assert.deepEqual(await alone.act('cmd:load,fatal$:true,timeout$:6000'), ['loaded'])
+})
+
+/** Starts a member with a client for `remote`, and then runs `setUp`. */
+async function declaring(remote, setUp, options) {
+  const instance = seneca()
+  const joining = Gossip(instance)
+  setUp(instance.client({ type: 'grapevine', pin: remote }))
+  const { addr } = await joining.start({ args: CALM, wait: TIMEOUT_MS, ...options })
+  return { instance, addr, act: (msg) => act(instance, msg) }
+}
+
+test('a declared client waits for its provider, can be wrapped, and is not offered', async () => {
+  let runs = 0
+  const wrap = (instance) =>
+    instance.wrap('role:db', function (msg, reply) {
+      runs++
+      this.prior(msg, reply)
+    })
+  const client = await declaring('role:db', wrap, { pin: 'role:db' })
+  const call = client.act('role:db,cmd:save')
+  const server = await member({ pin: 'role:db', seeds: [client.addr] }, { 'role:db,cmd:save': () => ['saved'] })
+  assert.deepEqual([await call, runs, server.instance.has('role:db')], [['saved'], 1, false])
+})
+
+test('a declared client fails without a provider, as a prior and before a general action', async () => {
+  const setUp = (instance) => {
+    add(instance, { 'role:db': () => ['local'] })
+    hook(instance, 'role:db,base:shop,cmd:save', () => {})
+  }
+  const client = await declaring('role:db,base:shop', setUp, { pin: 'role:db', wait: 0 })
+  for (const cmd of ['load', 'save']) await fails(client.act({ role: 'db', base: 'shop', cmd }), 'act_not_found')
+})
+
+test('declared clients do not pass a message back and forth', async () => {
+  const runs = []
+  const start = (pattern, seeds) =>
+    declaring('role:db', (it) => hook(it, pattern, () => runs.push(pattern)), { pin: 'role:db', seeds, wait: 0 })
+  const general = await start('role:db', [])
+  await start('role:db,cmd:save', [general.addr])
+  await until('it is offered', () => general.instance.has('role:db,cmd:save'))
+  await fails(general.act('role:db,cmd:save'), 'act_not_found')
+  assert.deepEqual(runs, ['role:db', 'role:db,cmd:save'])
+})
+
+test('a pin that offers nothing causes a warning', async () => {
+  const instance = seneca({ 'timeline:list': () => ({}) })
+  const warnings = []
+  instance.log.warn = (text) => warnings.push(text)
+  await Gossip(instance).start({ pin: ['timeline:*,shard:0', 'timeline:list,shard:1'], args: CALM, wait: 0 })
+  await until('it has warned', () => warnings.length > 0)
+  assert.deepEqual(warnings.map((text) => text.match(/the pin (\S+)/)[1]), ['shard:0,timeline:*'])
+})
+
+test("a client's wrappers are not offered, whenever they were added, nor is an action that it replaces", async () => {
+  const instance = seneca({ 'role:db,cmd:replaced': () => ({}) })
+  instance.client({ type: 'grapevine', pin: 'role:db,cmd:wrapped' }).wrap('cmd:wrapped', assert.fail)
+  const { addr } = await Gossip(instance).start({ pin: 'role:db', args: CALM })
+  const other = (await member({ seeds: [addr], wait: 0 })).instance
+  await until('it is offered', () => other.has('role:db,cmd:replaced'))
+  assert(!other.has('role:db,cmd:wrapped'))
+  instance.client({ type: 'grapevine', pin: 'role:db,cmd:replaced' })
+  await until('it is withdrawn', () => !other.has('role:db,cmd:replaced'))
+})
+
+test("a caller's data neither keeps a nested call local nor restricts it", async (t) => {
+  const stock = await member({ pin: 'role:stock' }, { 'role:stock,kind:book': () => ['remote'] })
+  const setUp = (instance) => {
+    hook(instance, 'role:stock,via:client', () => {})
+    instance.add('role:stock', (_, reply) => reply(['local']))
+    instance.add('cmd:order', function ({ sys, via }, reply) {
+      this.act({ role: 'stock', kind: 'book', sys, via }, reply)
+    })
+  }
+  await declaring('role:stock,via:client', setUp, { pin: 'cmd:order', seeds: [stock.addr] })
+  const caller = await Gossip.start({ seed: stock.addr })
+  t.after(() => caller.close())
+  await caller.waitFor('cmd:order', { timeout: TIMEOUT_MS })
+  for (const via of ['client', 'cluster'])
+    assert.deepEqual(await caller.act('cmd:order', { sys: 'seneca', kind: 'book', via }), ['remote'])
 })

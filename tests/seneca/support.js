@@ -1,5 +1,5 @@
 'use strict'
-// Helpers for the tests of the Seneca plugin. They use Seneca 3.38, or 4 if SENECA is seneca-4.
+// Helpers for the tests of the Seneca plugin. They use Seneca 3.38, unless SENECA is seneca-3.27 or seneca-4.
 
 const assert = require('node:assert/strict')
 const { spawn } = require('node:child_process')

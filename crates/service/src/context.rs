@@ -225,14 +225,13 @@ impl Context {
         self.inner.metadata.pattern_keys.clone()
     }
 
-    /// Leaves out the restrictions that every version of the action meets anyway.
+    /// Leaves out the pins if every version of the action meets them anyway.
     pub(super) fn restrictions(&self) -> Restrictions<'_> {
         let Metadata { passed, passed_here, pattern_keys, pins, .. } = &self.inner.metadata;
         let own = &self.inner.own;
-        let lacks = |key: &String| own.pairs().all(|(own_key, _)| own_key != key);
         Restrictions {
             passed: passed.iter().chain(passed_here).collect(),
-            pattern_keys: pattern_keys.as_deref().filter(|keys| keys.iter().any(lacks)),
+            pattern_keys: pattern_keys.as_deref(),
             pins: if pins.iter().any(|pin| own.is_within(pin)) { &[] } else { pins },
         }
     }

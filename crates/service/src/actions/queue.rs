@@ -30,7 +30,7 @@ pub(crate) type Answer = Result<Box<RawValue>, Failure>;
 /// It serializes to the fields `call` (the ID), `pattern`, `message`, `timeout_ms`, `deadline_ms`
 /// (Unix time on this host's clock), `transaction` and, unless it is empty, `custom`. A call that
 /// can't fail over during a stop also has `must_run`. One that may not go to every more specific
-/// pattern has `passed`, `pattern_keys` or `pins`, as in the agent's line protocol.
+/// pattern has `passed` or `pins`, and one with data has `pattern_keys`, as in the line protocol.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct IncomingCall {

@@ -89,7 +89,7 @@ fn route_of_next(inbox: &Inbox) -> Value {
 }
 
 #[test]
-fn call_names_the_pins_and_the_keys_that_its_action_lacks() {
+fn call_names_its_pattern_keys_and_the_pins_that_its_action_lacks() {
     let _others = with_others();
     let (caller, provider) = caller_and_provider(server().pin("role:api,v:1").pin("role:api,v:2"));
     let inbox = provider.inbox(8);
@@ -102,7 +102,8 @@ fn call_names_the_pins_and_the_keys_that_its_action_lacks() {
         json!({"pattern": "role:api", "pattern_keys": ["role", "v"], "pins": ["role:api,v:1"]});
     assert_eq!(route_of_next(&inbox), general);
     caller.call(("cmd:add,role:api,v:1", json!({"n": 1}))).tell().unwrap();
-    assert_eq!(route_of_next(&inbox), json!({"pattern": "cmd:add,role:api,v:1"}));
+    let specific = json!({"pattern": "cmd:add,role:api,v:1", "pattern_keys": ["cmd", "role", "v"]});
+    assert_eq!(route_of_next(&inbox), specific);
 }
 
 #[test]

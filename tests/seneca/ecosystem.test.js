@@ -1,0 +1,117 @@
+'use strict'
+// Well-known plugins give the same results across members as over Seneca's TCP transport.
+
+const assert = require('node:assert/strict')
+const Module = require('node:module')
+const { join } = require('node:path')
+const { describe, test } = require('node:test')
+const Gossip = require('../../bindings/node')
+const { FAST, Seneca, TIMEOUT_MS, act, close, folder, freePort, member, seneca, startAgent, until } = require('./support')
+
+// These plugins require `seneca`, which is installed under the name of each version.
+const { SENECA = 'seneca-3' } = process.env
+const load = Module.prototype.require
+Module.prototype.require = function (name) {
+  return load.call(this, name === 'seneca' ? SENECA : name)
+}
+
+const ready = (instance) => new Promise((resolve) => instance.ready(() => resolve(instance)))
+const withEntities = (instance, options) => instance.use(require('seneca-promisify')).use(require('seneca-entity'), options)
+const ACTIONS = { 'role:math,cmd:sum': () => ({ by: 'sum' }), 'role:math,cmd:erase': () => ({ by: 'erase' }) }
+
+/** Resolves to a function that says what a gateway does with a message. */
+async function gateway(instance, allow) {
+  // Seneca 3's TCP transport replaces the helpers that the gateway needs.
+  const modern = Seneca({ log: 'silent', legacy: false })
+  const { internalize_msg, externalize_reply } = (await ready(modern)).export('transport/utils')
+  Object.assign((await ready(instance)).export('transport/utils'), { internalize_msg, externalize_reply })
+  await close(modern)
+  await ready(instance.use(require('seneca-promisify')).use(require('@seneca/gateway'), { allow }))
+  return async (msg) => {
+    const { out } = await instance.export('gateway/handler')(msg)
+    return out.by ?? out.code
+  }
+}
+
+let agents = 0
+
+/** Resolves to the functions that make a Seneca instance a server and a client for these pins. */
+async function transport(kind, pin) {
+  if (kind === 'TCP') {
+    const config = { type: 'tcp', host: '127.0.0.1', port: await freePort(), pin }
+    return { listen: (it) => ready(it.listen(config)), connect: (it) => ready(it.client(config)) }
+  }
+  const control = join(folder, `agent-${agents++}`)
+  const { peer } = await startAgent('--listen', '127.0.0.1:0', '--control', control)
+  const place = { wait: TIMEOUT_MS, ...(kind === 'a shared agent' ? { control } : { seeds: [peer], args: FAST }) }
+  return {
+    listen: async (instance) => Gossip(await ready(instance)).start({ pin, ...place }),
+    connect: (instance) => Gossip(instance.client({ type: 'grapevine', pin })).start(place),
+  }
+}
+
+for (const kind of ['TCP', 'dedicated agents', 'a shared agent']) {
+  // Seneca 4 comes without a transport, so it is held to the results of Seneca 3.
+  describe(`over ${kind}`, { skip: kind === 'TCP' && SENECA === 'seneca-4' }, () => {
+    const remoteStore = async () => {
+      const { listen, connect } = await transport(kind, 'sys:entity')
+      const store = withEntities(seneca())
+      const app = withEntities(seneca(), { mem_store: false })
+      await listen(store)
+      await connect(app)
+      return { store, app }
+    }
+
+    test("@seneca/owner keeps one user from another's orders", async () => {
+      const { store, app } = await remoteStore()
+      await ready(app.use(require('@seneca/owner'), { fields: ['usr'], annotate: ['sys:entity'] }))
+      const orders = (usr) => app.delegate(null, { custom: { sysowner: { usr } } }).entity('shop/order')
+      const owners = async (entity) => (await entity.list$()).map(({ usr }) => usr)
+      const { id } = await orders('alice').save$({ total: 1 })
+      await orders('bob').save$({ total: 2 })
+      assert.deepEqual([await owners(orders('alice')), await owners(orders('bob'))], [['alice'], ['bob']])
+      assert.equal(await orders('bob').load$(id), null)
+      await orders('bob').remove$(id)
+      assert.deepEqual((await owners(store.entity('shop/order'))).sort(), ['alice', 'bob'])
+    })
+
+    test('@seneca/user confirms only the registrations that it has stored', async () => {
+      const { store, app } = await remoteStore()
+      await ready(app.use(require('@seneca/user')))
+      const register = (handle) => act(app, 'sys:user,register:user', { handle, email: `${handle}@example.org` })
+      assert.deepEqual([(await register('alice')).ok, (await register('alice')).why], [true, 'handle-exists'])
+      assert.deepEqual((await store.entity('sys/user').list$()).map(({ handle }) => handle), ['alice'])
+      await close(store)
+      // Seneca's TCP client only notices a missing server by its timeout.
+      app.options({ timeout: 1000 })
+      await assert.rejects(register('bob'))
+    })
+
+    test('@seneca/gateway lets only the allowed messages through', async () => {
+      const { listen, connect } = await transport(kind, Object.keys(ACTIONS))
+      const app = seneca()
+      await listen(seneca(ACTIONS))
+      await connect(app)
+      const ask = await gateway(app, { 'role:math,cmd:sum': true })
+      assert.equal(await ask({ role: 'math', cmd: 'sum' }), 'sum')
+      assert.equal(await ask({ role: 'math', cmd: 'erase' }), 'not-allowed')
+    })
+  })
+}
+
+for (const isDeclared of [false, true]) {
+  test(`extra keys don't get past the allow list, during or after the join, ${isDeclared ? 'with' : 'without'} a client`, async () => {
+    const server = await member({ pin: ['role:math', 'admin:*'] }, { ...ACTIONS, 'admin:reset': () => ({ by: 'reset' }) })
+    const app = seneca({ 'role:local': () => ({ by: 'local' }) })
+    const joining = Gossip(app)
+    if (isDeclared) app.client({ type: 'grapevine', pin: 'role:math,cmd:sum' })
+    const ask = await gateway(app, { 'role:math,cmd:sum': true, 'role:local': true })
+    const sum = { role: 'math', cmd: 'sum' }
+    const sneak = () => Promise.all([sum, { role: 'local' }].map((msg) => ask({ ...msg, admin: 'reset' })))
+    const expected = [isDeclared ? 'sum' : 'not-allowed', 'not-allowed']
+    joining.start({ seeds: [server.addr], args: FAST, wait: TIMEOUT_MS })
+    assert.deepEqual(await sneak(), expected)
+    await until('it is allowed', async () => (await ask(sum)) === 'sum')
+    assert.deepEqual(await sneak(), expected)
+  })
+}
