@@ -93,9 +93,10 @@ pub(super) struct Tried {
     postponed: Vec<Option<Arc<Provider>>>,
     /// Whether a place has refused the call in this round, but is expected to take it soon.
     should_wait: bool,
-    /// After a wait for a worker, the call retries an overloaded place until this time.
+    /// Once an awaited worker is back, the call retries an overloaded place until this time.
     rush_ends: Option<Instant>,
-    has_met_overload: bool,
+    /// How many places had a handler when the call last began to wait.
+    serving_before_wait: Option<usize>,
     /// The providers that must not be tried again, at least in this round.
     excluded: Vec<Arc<Provider>>,
     /// The providers whose connection broke, perhaps due to a restart. They are tried once more if
@@ -333,6 +334,11 @@ impl Attempt {
             if tried.pattern.as_ref() != Some(&route.pattern) {
                 tried.begin_round(&route.pattern);
             }
+            if tried.serving_before_wait.take_if(|before| route.serving() > *before).is_some() {
+                // Leave half of the time for the handler, because a refusal beats a timeout.
+                let now = sync::now();
+                tried.rush_ends = Some(now + self.deadline.saturating_duration_since(now) / 2);
+            }
             // Providers whose connection broke come last.
             let place =
                 self.place(&route, tried, &tried.broken).or_else(|| self.place(&route, tried, &[]));
@@ -342,7 +348,7 @@ impl Attempt {
             if !route.expects_worker() && !tried.should_wait {
                 return None;
             }
-            let retry_at = if route.is_all_vacant() {
+            let retry_at = if route.serving() == 0 {
                 self.deadline
             } else {
                 self.deadline.min(sync::now() + RETRY_PERIOD)
@@ -354,11 +360,7 @@ impl Attempt {
                 tried.note_refusal(gone_before().into_error());
                 return None;
             }
-            if !tried.has_met_overload {
-                // Leave half of the time for the handler, because a refusal beats a timeout.
-                let now = sync::now();
-                tried.rush_ends = Some(now + self.deadline.saturating_duration_since(now) / 2);
-            }
+            tried.serving_before_wait = Some(route.serving());
             tried.begin_round(pattern);
         }
     }
@@ -681,7 +683,6 @@ impl Tried {
         }
         // The calls that have waited arrive together, and may not all fit in the new inbox.
         if error.code() == code::OVERLOADED {
-            self.has_met_overload = true;
             self.should_wait |= self.rush_ends.is_some_and(|end| sync::now() < end);
         }
         self.reason = match error {

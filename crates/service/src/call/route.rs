@@ -38,9 +38,10 @@ impl Route {
         self.offers().len() + self.own.iter().len() > 1
     }
 
-    pub(super) fn is_all_vacant(&self) -> bool {
-        self.own.as_ref().is_none_or(|own| own.is_vacant)
-            && self.offers().iter().all(|offer| offer.is_vacant)
+    /// The number of places that have a handler.
+    pub(super) fn serving(&self) -> usize {
+        let here = self.own.iter().filter(|own| !own.is_vacant).count();
+        here + self.offers().iter().filter(|offer| !offer.is_vacant).count()
     }
 
     pub(super) fn offers(&self) -> &[Offer] {

@@ -141,6 +141,9 @@ fn calls_that_have_waited_are_answered_while_new_ones_are_refused() {
     for is_addressed in [false, true] {
         let caller = first(Service::builder());
         let host = start_reloading_host(&caller, 1);
+        // This replica is full throughout.
+        let _busy = start_worker(&caller);
+        caller.call(GERMAN).tell().unwrap();
         let call = |timeout| {
             let call = caller.call(GERMAN).timeout(timeout);
             let call = if is_addressed { call.to(host.node().addr()) } else { call };
