@@ -297,3 +297,22 @@ def test_request_ends_although_a_finalizer_waits_for_its_lock(program, agent):
     except grapevine.Error as error: print(error.code)
     """
     assert program(source, agent.control).communicate(timeout=LONG)[0] == "no_agent\n"
+
+
+def test_finalizer_cannot_wait_for_a_call_on_the_thread_of_an_offer(program, agent):
+    source = """
+    import gc, grapevine, sys, threading
+    node = grapevine.attach(sys.argv[1], 30)
+    calls = node.offer("a:1")
+    has_raised = threading.Event()
+    def finalize(*_):
+        if calls._source._link.is_own_thread() and not has_raised.is_set():
+            try: node.act("a:1", timeout=60)
+            except RuntimeError: has_raised.set()
+    gc.callbacks.append(finalize)
+    gc.set_threshold(1)
+    node.tell_all("a:1", {"rows": [[]] * 1000})
+    print(has_raised.wait(30))
+    node.stop()
+    """
+    assert program(source, agent.control).communicate(timeout=LONG)[0] == "True\n"

@@ -25,7 +25,17 @@ from . import _native
 from ._copy import Copy
 from ._forks import check_thread_is_safe, is_before_uwsgi_fork, not_for_children, notice_fork
 from ._forks import unshared_pair
-from ._link import LINE_BYTES, RETRY, Connection, Link, Request, check_access, ended, fields
+from ._link import (
+    LINE_BYTES,
+    RETRY,
+    Connection,
+    Link,
+    Request,
+    check_access,
+    ended,
+    fields,
+    link_threads,
+)
 from ._log import log
 from ._outages import MainLink
 from ._types import Entry, Error, entry_of, milliseconds, reported
@@ -98,6 +108,10 @@ class CallRequest(Request):
         self.is_repeatable = idempotent
         self.parent = parent
         self._timeout = timeout
+
+    def needs_current_thread(self) -> bool:
+        # The call may come back over the link of any offer.
+        return threading.get_ident() in link_threads
 
     def format(self) -> str | None:
         left = self.expires - REPLY_TIME - time.monotonic()

@@ -20,7 +20,7 @@ import time
 from collections.abc import Iterable
 from typing import Any, Callable
 
-from ._forks import is_before_uwsgi_fork, not_for_children, unshared, unshared_pair
+from ._forks import in_child, is_before_uwsgi_fork, not_for_children, unshared, unshared_pair
 from ._log import log
 from ._native import check_control
 from ._types import Error, error_of, reported
@@ -41,6 +41,10 @@ SEND_FLAGS = getattr(socket, "MSG_NOSIGNAL", 0)
 LINE_BYTES = "line_bytes"
 # The start of a reply or a call, for lines that Python can't parse.
 LINE_START = re.compile(rb'\{(?:"event":"call",)?"(id|call)":(\d+)')
+
+# The threads of all links. A child may reuse their IDs.
+link_threads: set[int] = set()
+in_child.append(link_threads.clear)
 
 
 def fields(do: str, raw: dict[str, str | None] | None = None, **plain: Any) -> str:
@@ -101,9 +105,12 @@ class Request(Reply):
     def not_run(self) -> bool:
         return not (self.is_sent or self.was_lost)
 
+    def needs_current_thread(self) -> bool:
+        return self.link is not None and self.link.is_own_thread()
+
     def wait(self, timeout: float) -> None:
         """A finalizer may run on the link's thread, or block it with a lock that we hold."""
-        if self.link and self.link.is_own_thread():
+        if self.needs_current_thread():
             raise RuntimeError(
                 "cannot wait on the thread that talks to the agent, so the request may not take "
                 "effect; if a finalizer made it, close the object explicitly instead"
@@ -297,6 +304,7 @@ class Link:
         self._expire(now)
 
     def _run(self) -> None:
+        link_threads.add(threading.get_ident())
         try:
             while not self._ended:
                 self._turn()
@@ -305,6 +313,7 @@ class Link:
                 with contextlib.suppress(OSError):
                     self._write(self.connection)
         finally:
+            link_threads.discard(threading.get_ident())
             self._ended = self._ended or "closed"
             self._close_sockets()
             for request in self.requests():
