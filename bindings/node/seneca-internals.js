@@ -12,6 +12,8 @@ const INTERNALS = ['order.add.add', 'private$.actdef', 'private$.ge.gate', 'priv
 const installed = new WeakMap()
 /** For each instance, the pins of `seneca.client({ type: 'grapevine' })`. */
 const declared = new WeakMap()
+/** The functions of those clients' actions. */
+const clients = new WeakSet()
 /** The actions that `seneca.wrap` has put around clients. */
 const wrappers = new WeakSet()
 
@@ -44,7 +46,7 @@ class Internals {
       seneca.order.add.add({ name: 'grapevine', exec: ({ data }) => this.#adopt(data.actdef) })
     }
     installed.set(seneca, hooks)
-    for (const action of Object.values(seneca.private$.actdef)) if (action.raw) this.#adopt(action)
+    this.#adoptAll()
   }
 
   /** Lets `around(original, ...args)` stand in for one of Seneca's methods. */
@@ -124,9 +126,9 @@ class Internals {
     seneca.act({ ...msg, timeout$, prior$: action?.id ?? 'grapevine/none' }, reply)
   }
 
-  /** The pattern of the action that `seneca.close()` runs. */
-  get closePattern() {
-    return this.#seneca.version.startsWith('3') ? 'role:seneca,cmd:close' : 'sys:seneca,cmd:close'
+  /** The pattern of one of Seneca's own commands, such as `close`. */
+  builtIn(cmd) {
+    return `${this.#seneca.version.startsWith('3') ? 'role' : 'sys'}:seneca,cmd:${cmd}`
   }
 
   #countCalls(pattern) {
@@ -142,8 +144,13 @@ class Internals {
     })
     seneca.add('role:transport,hook:client,type:grapevine', ({ id }, reply) => {
       // Unlike the pins in the message, these have been through `seneca.translate`.
-      for (const { client, func, raw } of Object.values(seneca.private$.actdef))
-        if (client && func.id === id) declared.get(seneca).add(new Pattern(raw))
+      for (const { client, func, raw } of Object.values(seneca.private$.actdef)) {
+        if (!client || func.id !== id) continue
+        declared.get(seneca).add(new Pattern(raw))
+        clients.add(func)
+      }
+      // Some actions may have turned out to be wrappers.
+      if (installed.has(seneca)) this.#adoptAll()
       reply(null, { send })
     })
   }
@@ -174,6 +181,11 @@ class Internals {
     return executor
   }
 
+  #adoptAll() {
+    const actions = Object.values(this.#seneca.private$.actdef)
+    for (const action of actions) if (action.raw) this.#adopt(action)
+  }
+
   #adopt(action) {
     // An action that another one `handle`s isn't in the router.
     if (action.priorpath && !action.priordef) return
@@ -193,10 +205,12 @@ function isClient(action) {
   return Boolean(action.client || action.client_pattern) || wrappers.has(action)
 }
 
-/** Whether an action was added on top of a client of our type, with the same pattern. */
-function overridesClient({ pattern, priordef: prior }) {
-  if (!prior?.raw || prior.pattern !== pattern) return false
-  return prior.client ? /\btype:grapevine\b/.test(prior.func.id) : overridesClient(prior)
+/** The first client of our type among an action and its priors, if any. */
+function clientBehind(action) {
+  if (!action?.raw) return undefined
+  // The default ID tells us before Seneca has got around to creating the client.
+  const isOurs = clients.has(action.func) || action.func.id?.includes?.('type:grapevine')
+  return isOurs ? action : clientBehind(action.priordef)
 }
 
 /** Whether a pattern or a message is one of Seneca's own. */
@@ -209,4 +223,4 @@ function isMarkedLocal({ fixedmeta }, msg) {
   return msg.local$ || msg.direct$ || fixedmeta?.local || fixedmeta?.direct
 }
 
-module.exports = { Internals, isBuiltIn, isClient, isMarkedLocal, overridesClient }
+module.exports = { Internals, clientBehind, isBuiltIn, isClient, isMarkedLocal }

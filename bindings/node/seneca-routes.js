@@ -1,7 +1,7 @@
 'use strict'
 // The patterns of a Seneca instance and of its cluster, and the rules for choosing among them.
 
-const { isClient, overridesClient } = require('./seneca-internals')
+const { clientBehind, isClient } = require('./seneca-internals')
 const { PatternIndex, precedence } = require('./seneca-patterns')
 
 // How many withdrawn patterns are remembered because local actions override them.
@@ -78,16 +78,19 @@ class Routes {
   }
 
   /**
-   * The `remote` pattern, if any, that gets a message from the client with this pin. The call must
-   * `skip` this process and its replicas, and whatever has nothing to do with the pin. If it
+   * The `remote` pattern, if any, that gets a message from the client with this pin, and the
+   * patterns that the call must `skip`. It never goes to this process or its replicas. If it
    * continues an incoming call, `route` is that call's.
    */
   clientRouteFor(pin, msg, route) {
     this.#pinnedIndex ??= new PatternIndex(this.toOffer())
     const offered = this.#offeredIndex.matching(msg)
     const own = this.#pinnedIndex.matching(msg)
-    const open = openTo(route, offered).filter((it) => it.isRelatedTo(pin) && !it.isAmong(own))
-    return { remote: open[0], skip: [...own, ...offered.filter((it) => !open.includes(it))] }
+    const remote = openTo(route, offered).find((it) => it.isRelatedTo(pin) && !it.isAmong(own))
+    if (!remote) return {}
+    // Later priors skip these too, so leave out the general actions that haven't had their turn.
+    const hooks = own.filter(({ name }) => clientBehind(this.#pinned.get(name).action))
+    return { remote, skip: [...hooks, ...[...own, ...offered].filter((it) => it.beats(remote))] }
   }
 
   /**
@@ -143,7 +146,8 @@ class Routes {
 
   /** A hook with a client's own pattern counts as its wrapper, unless a pin asks for just that. */
   #leadsElsewhere({ pattern, action }) {
-    return isClient(action) || (overridesClient(action) && !pattern.isAmong(this.#pins))
+    const overridesClient = clientBehind(action)?.pattern === action.pattern
+    return isClient(action) || (overridesClient && !pattern.isAmong(this.#pins))
   }
 
   #isHidden(remote, msg) {

@@ -8,8 +8,8 @@ const { currentCall, runFor } = require('./context')
 const { checkOptions, refused } = require('./errors')
 const { Link } = require('./link')
 const { findProgram, givenControl, runningControl } = require('./locate')
-const { Internals, isBuiltIn, isMarkedLocal } = require('./seneca-internals')
-const { Pattern } = require('./seneca-patterns')
+const { Internals, clientBehind, isBuiltIn, isMarkedLocal } = require('./seneca-internals')
+const { Pattern, matchAlike } = require('./seneca-patterns')
 const { Routes } = require('./seneca-routes')
 const { describeFailure, errorForSeneca, reviveEntities, setOf } = require('./seneca-values')
 const { checkSecurityOption, checkNoMore } = require('./settings')
@@ -407,7 +407,7 @@ class Member {
     delete message.__proto__
     // The handler's own messages inherit this field, so they still run while Seneca closes.
     const seneca = this.#seneca.delegate({ closing$: true })
-    seneca[INCOMING] = { call, sender: seneca, route: this.#routeOf(event) }
+    seneca[INCOMING] = { call, sender: seneca, received: message, route: this.#routeOf(event) }
     // An entity makes its own calls through this delegate, and those are routed as usual.
     const nested = seneca.make$ ? seneca.delegate({ tx$: transaction }) : seneca
     const msg = { ...reviveEntities(nested, clean(message)), ...options }
@@ -420,25 +420,23 @@ class Member {
   }
 
   /** The pattern that the agent has chosen for a call, and what has restricted its choice. */
-  #routeOf({ pattern, message, passed = [], pattern_keys: patternKeys, pins = [] }) {
+  #routeOf({ pattern, passed = [], pattern_keys: patternKeys, pins = [] }) {
     const parse = (text) => this.#parsed.get(text) ?? this.#patternOf(text)
     // A pattern that Seneca cannot parse isn't about any of its actions.
     const parseAll = (texts) => texts.flatMap((text) => attempt(() => parse(text)) ?? [])
-    const isData = (key) => Object.hasOwn(message, key) && patternKeys?.includes(key) === false
-    return {
-      chosen: parse(pattern),
-      passed: parseAll(passed),
-      pins: parseAll(pins),
-      patternKeys,
-      isData,
-      needsData: ({ pairs }) => pairs.some(({ key }) => isData(key)),
-    }
+    return { chosen: parse(pattern), passed: parseAll(passed), patternKeys, pins: parseAll(pins) }
   }
 
-  /** The route of the incoming call, if any, that a delegate's action continues as a prior. */
-  #continuedRoute(seneca) {
-    const { sender, route } = seneca[INCOMING] ?? {}
-    return sender && this.#internals.isPriorChain(sender, seneca) ? route : undefined
+  /** What restricts a message that continues an incoming call as a prior, if it does. */
+  #continuedRoute({ seneca, msg }) {
+    const { sender, received, route } = seneca[INCOMING] ?? {}
+    if (!sender || !this.#internals.isPriorChain(sender, seneca)) return undefined
+    // What a hook has written itself isn't data, be it one value or a whole new message.
+    const isNew = route.patternKeys?.length && !route.patternKeys.some((key) => key in msg)
+    const patternKeys = isNew ? undefined : route.patternKeys
+    const isData = (key) => patternKeys?.includes(key) === false && matchAlike(received, msg, key)
+    const needsData = ({ pairs }) => pairs.some(({ key }) => isData(key))
+    return { passed: route.passed, patternKeys, isData, needsData }
   }
 
   // Actions of other members
@@ -521,7 +519,7 @@ class Member {
     if (Object.hasOwn(seneca, INCOMING))
       return this.#routes.actionFor(seneca[INCOMING].route, msg, local)
     if (staysLocal(seneca, msg, local?.pattern && local.raw)) return local
-    if (this.#internals.declaredPins(msg).length > 0) return local
+    if (this.#internals.declaredPins(msg).length > 0) return this.#asDeclared(local, msg)
     const remote = this.#routes.remoteFor(msg, local)
     if (local && !remote) this.#warnIfDiverted(local)
     const isUndecided = local ? this.#awaitsCluster : !this.#knowsCluster || this.#isInWaitPeriod
@@ -531,6 +529,17 @@ class Member {
     // @seneca/gateway allows a message by this field, so it is empty while the route can change.
     const msgcanon = remote && !this.#awaitsCluster ? { ...remote.fields } : {}
     return { ...this.#internals.define(like, route), msgcanon }
+  }
+
+  /** Keeps @seneca/gateway from allowing a message by a client's pin if it may end up elsewhere. */
+  #asDeclared(local, msg) {
+    const client = clientBehind(local)
+    if (!client) return local
+    const pin = new Pattern(client.raw)
+    const { remote } = this.#routes.clientRouteFor(pin, msg)
+    if (this.#awaitsCluster || (!remote && this.#awaitsOffers)) return { ...local, msgcanon: {} }
+    const staysWithin = !remote || pin.hasKeysOf(remote) || remote.hasKeysOf(pin)
+    return staysWithin ? local : { ...local, msgcanon: { ...remote.fields } }
   }
 
   get #awaitsCluster() {
@@ -565,7 +574,7 @@ class Member {
 
   /** Sends a message that Seneca has routed to a client of our type. It never runs here. */
   async #sendForClient(pin, message) {
-    const route = this.#continuedRoute(message.seneca)
+    const route = this.#continuedRoute(message)
     const find = () => this.#routes.clientRouteFor(pin, message.msg, route)
     const mustWait = () => this.#awaitsCluster || (this.#awaitsOffers && !find().remote)
     if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: false })
@@ -580,7 +589,7 @@ class Member {
     const { seneca, msg, meta, reply } = message
     const nothing = meta.dflt ? { ...meta.dflt } : null
     if (staysLocal(seneca, msg, last.name && last.fields)) return reply(null, nothing)
-    const route = this.#continuedRoute(seneca)
+    const route = this.#continuedRoute(message)
     // Under a declared pin, there are only the priors that Seneca knows.
     const applies = (pin) => pin.isRelatedTo(last) && (pin.covers(last) || !route?.needsData(pin))
     if (this.#internals.declaredPins(msg).some(applies)) return reply(null, nothing)
@@ -624,8 +633,9 @@ class Member {
   }
 
   #checkPins() {
-    // Plugins may still be loading.
-    if (!this.#closing) this.#seneca.ready(() => this.#warnOfEmptyPins())
+    // A message waits for the plugins that are loading, whereas `ready` waits for an idle moment.
+    if (this.#closing) return
+    this.#seneca.act(this.#internals.builtIn('ping'), () => this.#warnOfEmptyPins())
   }
 
   #warnOfEmptyPins() {
@@ -670,7 +680,7 @@ class Member {
     })
     const fields = {
       at_least: pattern,
-      skip: skip && [...skip, ...(route?.passed ?? []).filter((it) => !it.isAmong(skip))],
+      skip: skip && distinct([...skip, ...(route?.passed ?? [])]),
       transaction: String(meta.tx),
       ...(route?.patternKeys && keepData(seneca.util.clean(msg), pattern, route)),
     }
@@ -718,7 +728,7 @@ class Member {
     internals.interceptMethod('has', (hasLocal, pattern) => {
       return hasLocal() || this.#routes.isOffered(this.#patternOf(pattern))
     })
-    this.#seneca.add(internals.closePattern, function close(msg, reply) {
+    this.#seneca.add(internals.builtIn('close'), function close(msg, reply) {
       settle(member.close(), () => this.prior(msg, reply))
     })
     // Seneca only runs that action once it is idle, which a busy server never is.
@@ -780,7 +790,7 @@ function parentOf(seneca) {
  */
 function staysLocal(seneca, msg, pattern) {
   if (isMarkedLocal(seneca, msg)) return true
-  return pattern ? isBuiltIn(pattern) : !seneca[INCOMING] && isBuiltIn(msg)
+  return pattern ? isBuiltIn(pattern) : isBuiltIn(msg) && !seneca[INCOMING] && !currentCall()
 }
 
 /** Splits a message for the `next` pattern, so that the data of an incoming call remains data. */
@@ -789,6 +799,10 @@ function keepData(msg, next, { patternKeys, isData }) {
   const added = Object.keys(next.fields).filter((key) => !isData(key))
   const named = [...patternKeys, ...added].map((key) => [key, msg[key]])
   return { message: Object.fromEntries(named), data: msg }
+}
+
+function distinct(patterns) {
+  return [...new Map(patterns.map((pattern) => [pattern.name, pattern])).values()]
 }
 
 function failOnError(promise, { reply }) {

@@ -93,6 +93,7 @@ for (const kind of ['TCP', 'dedicated agents', 'a shared agent']) {
       await listen(seneca(ACTIONS))
       await connect(app)
       const ask = await gateway(app, { 'role:math,cmd:sum': true })
+      await act(app, 'role:math,cmd:sum')
       assert.equal(await ask({ role: 'math', cmd: 'sum' }), 'sum')
       assert.equal(await ask({ role: 'math', cmd: 'erase' }), 'not-allowed')
     })
@@ -101,14 +102,14 @@ for (const kind of ['TCP', 'dedicated agents', 'a shared agent']) {
 
 for (const isDeclared of [false, true]) {
   test(`extra keys don't get past the allow list, during or after the join, ${isDeclared ? 'with' : 'without'} a client`, async () => {
-    const server = await member({ pin: ['role:math', 'admin:*'] }, { ...ACTIONS, 'admin:reset': () => ({ by: 'reset' }) })
+    const server = await member({ pin: ['role:math', 'admin:*'] }, { ...ACTIONS, 'admin:reset,role:*': () => ({ by: 'reset' }) })
     const app = seneca({ 'role:local': () => ({ by: 'local' }) })
     const joining = Gossip(app)
     if (isDeclared) app.client({ type: 'grapevine', pin: 'role:math,cmd:sum' })
     const ask = await gateway(app, { 'role:math,cmd:sum': true, 'role:local': true })
     const sum = { role: 'math', cmd: 'sum' }
     const sneak = () => Promise.all([sum, { role: 'local' }].map((msg) => ask({ ...msg, admin: 'reset' })))
-    const expected = [isDeclared ? 'sum' : 'not-allowed', 'not-allowed']
+    const expected = ['not-allowed', 'not-allowed']
     joining.start({ seeds: [server.addr], args: FAST, wait: TIMEOUT_MS })
     assert.deepEqual(await sneak(), expected)
     await until('it is allowed', async () => (await ask(sum)) === 'sum')

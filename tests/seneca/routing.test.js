@@ -396,13 +396,15 @@ test('a pin that offers nothing causes a warning', async () => {
   const warnings = []
   instance.log.warn = (text) => warnings.push(text)
   await Gossip(instance).start({ pin: ['timeline:*,shard:0', 'timeline:list,shard:1'], args: CALM, wait: 0 })
-  await until('it has warned', () => warnings.length > 0)
+  // Seneca is never idle meanwhile.
+  add(instance, { 'cmd:wait': () => until('it has warned', () => warnings.length > 0) })
+  await act(instance, 'cmd:wait')
   assert.deepEqual(warnings.map((text) => text.match(/the pin (\S+)/)[1]), ['shard:0,timeline:*'])
 })
 
 test("a client's wrappers are not offered, whenever they were added, nor is an action that it replaces", async () => {
   const instance = seneca({ 'role:db,cmd:replaced': () => ({}) })
-  instance.client({ type: 'grapevine', pin: 'role:db,cmd:wrapped' }).wrap('cmd:wrapped', assert.fail)
+  instance.client({ type: 'grapevine', id: 'db', pin: 'role:db,cmd:wrapped' }).wrap('cmd:wrapped', assert.fail)
   const { addr } = await Gossip(instance).start({ pin: 'role:db', args: CALM })
   const other = (await member({ seeds: [addr], wait: 0 })).instance
   await until('it is offered', () => other.has('role:db,cmd:replaced'))
@@ -426,4 +428,26 @@ test("a caller's data neither keeps a nested call local nor restricts it", async
   await caller.waitFor('cmd:order', { timeout: TIMEOUT_MS })
   for (const via of ['client', 'cluster'])
     assert.deepEqual(await caller.act('cmd:order', { sys: 'seneca', kind: 'book', via }), ['remote'])
+})
+
+test("a hook's own values select its prior, although the data has the same keys", async (t) => {
+  const shop = await member({ pin: 'role:shop' }, { 'role:shop': () => ['general'], 'role:shop,tier:free': () => ['free'] })
+  const setUp = (instance) => {
+    instance.add('role:shop,cmd:order', function (msg, reply) {
+      this.prior({ ...msg, tier: 'free' }, reply)
+    })
+  }
+  await declaring('role:shop', setUp, { pin: 'cmd:order', seeds: [shop.addr] })
+  const caller = await Gossip.start({ seed: shop.addr })
+  t.after(() => caller.close())
+  await until('both are known', async () => (await caller.services()).flatMap((it) => it.patterns).length === 3)
+  assert.deepEqual(await caller.act('role:shop,cmd:order', { tier: 'gold' }), ['free'])
+})
+
+test("a client leaves its member's general actions to later priors", async () => {
+  const front = await declaring('role:shop,cmd:order', (it) => add(it, { 'role:shop': () => ['stored'] }), { pin: 'role:shop' })
+  const guard = await member({ pin: 'role:shop', seeds: [front.addr] })
+  await until('it is offered', () => guard.instance.has('role:shop'))
+  hook(guard.instance, 'role:shop,cmd:order', () => {})
+  assert.deepEqual(await front.act('role:shop,cmd:order'), ['stored'])
 })
