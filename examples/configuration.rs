@@ -9,7 +9,7 @@
 
 use std::{env, error::Error, io, thread, time::Duration};
 
-use grapevine::{Change, Node, SharedKeys};
+use grapevine_cluster::{Change, Node, SharedKeys};
 
 fn main() -> Result<(), Box<dyn Error>> {
     env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));

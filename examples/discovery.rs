@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, error::Error, thread};
 
-use grapevine::{Node, SetOptions};
+use grapevine_cluster::{Node, SetOptions};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 const KEY: &str = "service/web";

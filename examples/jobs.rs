@@ -31,7 +31,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-use grapevine::{Error, MemberFilter, MemberState, Node, PeerAddr, SetOptions};
+use grapevine_cluster::{Error, MemberFilter, MemberState, Node, PeerAddr, SetOptions};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 pub const TICK: Duration = Duration::from_millis(200);

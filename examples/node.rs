@@ -9,7 +9,7 @@
 use std::time::Duration;
 use std::{env, error, io, process, thread};
 
-use grapevine::{Builder, Event, EventFilter, MemberFilter, Node};
+use grapevine_cluster::{Builder, Event, EventFilter, MemberFilter, Node};
 
 const HELP: &str = "commands: set KEY VALUE, get, peers, quit";
 

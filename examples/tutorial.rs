@@ -7,7 +7,7 @@
 
 use std::{env, error::Error, io, thread, time::Duration};
 
-use grapevine::{Change, Node, SharedKeys};
+use grapevine_cluster::{Change, Node, SharedKeys};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

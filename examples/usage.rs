@@ -30,7 +30,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, io, thread};
 
-use grapevine::{Change, Error, Key, Node, SetOptions, SharedEntry, SharedKeys, Watch};
+use grapevine_cluster::{Change, Error, Key, Node, SetOptions, SharedEntry, SharedKeys, Watch};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 pub const TICK: Duration = Duration::from_millis(250);

@@ -84,12 +84,12 @@ impl Default for Config {
 /// 10⁻⁸.
 ///
 /// ```
-/// use grapevine::{DetectorConfig, Node};
+/// use grapevine_cluster::{DetectorConfig, Node};
 ///
 /// let mut slow_network = DetectorConfig::default();
 /// slow_network.tolerance = 2.0;
 /// let node = Node::builder().detector(slow_network).start()?;
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[non_exhaustive]

@@ -293,7 +293,7 @@ impl Event {
 /// `grapevine/`.
 ///
 /// ```
-/// use grapevine::{EventFilter, EventKind};
+/// use grapevine_cluster::{EventFilter, EventKind};
 ///
 /// let kinds = [EventKind::Update, EventKind::Delete];
 /// let filter = EventFilter::all().kinds(kinds).key_prefix("service/");

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// The key of an entry: a string that is cheap to clone.
 ///
 /// ```
-/// let key = grapevine::Key::from("service/web");
+/// let key = grapevine_cluster::Key::from("service/web");
 /// assert!(key == "service/web" && key.starts_with("service/"));
 /// assert_eq!(String::from(key), "service/web");
 /// ```

@@ -4,6 +4,8 @@
 //! gossip over UDP, and detects the members that fail. All calls are plain and blocking, and
 //! background threads do the rest.
 //!
+//! Add it with `cargo add grapevine-cluster`. The package called `grapevine` is unrelated.
+//!
 //! **New to Grapevine? Start with the [tutorial]**, which builds a three-node cluster in ten
 //! minutes. The rest of this page is a quick tour of the ten most common tasks.
 //!
@@ -11,14 +13,14 @@
 //! A node finds its cluster through *seeds*, the addresses of any other members. It joins in the
 //! background, so wait for that if you need the other members' keys right away.
 //! ```
-//! use grapevine::Node;
+//! use grapevine_cluster::Node;
 //! use std::time::Duration;
 //!
 //! env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
 //! let db = Node::builder().name("db").start()?;
 //! let web = Node::builder().name("web").seed(db.addr()).start()?;
 //! web.wait_joined(Duration::from_secs(10))?;
-//! # Ok::<(), grapevine::Error>(())
+//! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
 //! These nodes use free ports on loopback. On real hosts, add `.bind("0.0.0.0:9000")`.
 //!
@@ -29,54 +31,54 @@
 //! A node writes only to its own map. Most serde types work as values, but a write fails if other
 //! languages couldn't read it back, as with NaN or a map whose keys are tuples.
 //! ```
-//! # let node = grapevine::Node::builder().start()?;
+//! # let node = grapevine_cluster::Node::builder().start()?;
 //! node.set("service/web", "10.0.0.7:80")?;
 //! node.set("load", &0.7)?;
 //! node.delete("load")?;
-//! # Ok::<(), grapevine::Error>(())
+//! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
 //!
 //! # 3. Let a value expire, or change several at once
 //! ```
-//! use grapevine::{SetOptions, Update};
+//! use grapevine_cluster::{SetOptions, Update};
 //! # use std::time::Duration;
-//! # let node = grapevine::Node::builder().start()?;
+//! # let node = grapevine_cluster::Node::builder().start()?;
 //!
 //! node.set_with("job/import", "running", SetOptions::new().ttl(Duration::from_secs(30)))?;
 //! node.update(Update::new().set("db/host", "10.0.0.7").set("db/port", &5432))?;
-//! # Ok::<(), grapevine::Error>(())
+//! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
 //!
 //! # 4. Read a member's value
 //! Reads never touch the network, because every node has a copy of every map.
 //! ```
-//! # let node = grapevine::Node::builder().name("db").initial("port", &5432).start()?;
+//! # let node = grapevine_cluster::Node::builder().name("db").initial("port", &5432).start()?;
 //! if let Some(value) = node.get("db", "port") {
 //!     let port: u16 = value.decode()?;
 //! #   assert_eq!(port, 5432);
 //! }
-//! # Ok::<(), grapevine::Error>(())
+//! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
 //!
 //! # 5. Find out who offers a service
 //! [`Node::find_key`] searches the live members for one key, and [`Node::find`] for a prefix.
 //! ```
-//! # let node = grapevine::Node::builder().initial("service/web", "10.0.0.7:80").start()?;
+//! # let node = grapevine_cluster::Node::builder().initial("service/web", "10.0.0.7:80").start()?;
 //! for entry in node.find_key("service/web") {
 //!     match entry.decode::<String>() {
 //!         Ok(address) => println!("{} listens on {address}", entry.name),
 //!         Err(error) => eprintln!("skipping {}: {error}", entry.name),
 //!     }
 //! }
-//! # Ok::<(), grapevine::Error>(())
+//! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
 //!
 //! # 6. Follow changes
 //! A [`Watch`] begins with the current entries. It also removes a member's entries when that member
 //! fails or leaves.
 //! ```no_run
-//! use grapevine::Change;
-//! # let node = grapevine::Node::builder().start()?;
+//! use grapevine_cluster::Change;
+//! # let node = grapevine_cluster::Node::builder().start()?;
 //!
 //! for change in node.watch("service/").iter() {
 //!     match change {
@@ -86,31 +88,31 @@
 //!         Change::Removed(entry) => println!("{} no longer offers {}", entry.name, entry.key),
 //!     }
 //! }
-//! # Ok::<(), grapevine::Error>(())
+//! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
 //!
 //! # 7. List members
 //! ```
-//! use grapevine::MemberFilter;
-//! # let node = grapevine::Node::builder().start()?;
+//! use grapevine_cluster::MemberFilter;
+//! # let node = grapevine_cluster::Node::builder().start()?;
 //!
 //! for member in node.members(&MemberFilter::alive().with_value("role", "web")) {
 //!     println!("{} has been up for {:?}", member.name, member.since);
 //! }
-//! # Ok::<(), grapevine::Error>(())
+//! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
 //!
 //! # 8. React to failures
 //! ```no_run
-//! use grapevine::{Event, EventFilter, EventKind};
-//! # let node = grapevine::Node::builder().start()?;
+//! use grapevine_cluster::{Event, EventFilter, EventKind};
+//! # let node = grapevine_cluster::Node::builder().start()?;
 //!
 //! for event in node.subscribe(EventFilter::all().kinds([EventKind::PeerFailed])).iter() {
 //!     if let Event::PeerFailed { name, .. } = event {
 //!         println!("{name} has failed");
 //!     }
 //! }
-//! # Ok::<(), grapevine::Error>(())
+//! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
 //!
 //! # 9. Divide work among the members
@@ -118,22 +120,22 @@
 //! role, so that no work goes to other members, such as an operator's agent. Each side of a
 //! partition picks its own owners, so start from the `jobs` example if work must not run twice.
 //! ```
-//! use grapevine::{MemberFilter, Node};
+//! use grapevine_cluster::{MemberFilter, Node};
 //!
 //! let node = Node::builder().initial("role", "cache").start()?;
 //! node.wait_joined(std::time::Duration::from_secs(10))?;
 //! let caches = MemberFilter::alive().with_value("role", "cache");
 //! println!("look for user 17 on {:?}", node.owners("user/17", 1, &caches));
-//! # Ok::<(), grapevine::Error>(())
+//! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
 //!
 //! # 10. Leave
 //! A node leaves when its last handle is dropped. If other threads hold handles, leave explicitly
 //! before `main` returns, or its peers will report it as failed.
 //! ```
-//! # let node = grapevine::Node::builder().start()?;
+//! # let node = grapevine_cluster::Node::builder().start()?;
 //! node.leave(std::time::Duration::from_secs(5))?;
-//! # Ok::<(), grapevine::Error>(())
+//! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
 //!
 //! For keys that outlive their writer, see [`SharedKeys`]. To send a message to every member, see

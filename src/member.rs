@@ -17,12 +17,12 @@ use strum::IntoStaticStr;
 /// An IPv4 address equals its IPv4-mapped IPv6 form. A `PeerAddr` serializes as a string.
 ///
 /// ```
-/// use grapevine::PeerAddr;
+/// use grapevine_cluster::PeerAddr;
 ///
 /// let peer: PeerAddr = "127.0.0.1:9000".parse()?;
 /// assert_eq!(peer, "[::ffff:127.0.0.1]:9000".parse()?);
 /// assert_eq!(peer.to_string(), "127.0.0.1:9000");
-/// # Ok::<(), grapevine::ParsePeerAddrError>(())
+/// # Ok::<(), grapevine_cluster::ParsePeerAddrError>(())
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 // 18 bytes instead of 24: a node stores the identity of each peer twice.
@@ -174,10 +174,10 @@ impl<'de> Deserialize<'de> for PeerAddr {
 /// look up a member by address, even if it has a name.
 ///
 /// ```
-/// let node = grapevine::Node::builder().name("web-1").initial("role", "web").start()?;
+/// let node = grapevine_cluster::Node::builder().name("web-1").initial("role", "web").start()?;
 /// assert_eq!(node.name(), "web-1");
 /// assert_eq!(node.get("web-1", "role"), node.get(node.addr(), "role"));
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Form);
@@ -454,13 +454,13 @@ pub struct Member {
 /// `age_ms`.
 ///
 /// ```
-/// # let node = grapevine::Node::builder().start()?;
-/// for member in node.members(&grapevine::MemberFilter::alive()) {
+/// # let node = grapevine_cluster::Node::builder().start()?;
+/// for member in node.members(&grapevine_cluster::MemberFilter::alive()) {
 ///     if let Some(path) = member.path.filter(|path| path.congested) {
 ///         println!("{} takes {:?} instead of {:?}", member.name, path.rtt, path.min_rtt);
 ///     }
 /// }
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]

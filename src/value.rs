@@ -52,13 +52,13 @@ pub(crate) fn is_listed(key: &str, prefix: &str) -> bool {
 /// in a call without altering it.
 ///
 /// ```
-/// use grapevine::Value;
+/// use grapevine_cluster::Value;
 ///
 /// let value = Value::encode(&("a", 1, [true, false]))?;
 /// assert_eq!(value.to_string(), r#"["a",1,[true,false]]"#);
 /// let (name, number, flags): (String, u32, [bool; 2]) = value.decode()?;
 /// assert_eq!((name.as_str(), number, flags), ("a", 1, [true, false]));
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Value(Arc<[u8]>);

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, unbounded};
-use grapevine::{Builder, Event, EventFilter, MemberFilter, Node};
+use grapevine_cluster::{Builder, Event, EventFilter, MemberFilter, Node};
 use rustix::process::{Pid, Signal, kill_process};
 
 const NAME: &str = "a_process_that_was_stopped_reports_no_peer_as_failed";

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{Engine, Faults};
+use grapevine_cluster::internals::{Engine, Faults};
 
 /// The latitude and longitude of 15 cities where clouds have regions.
 const CITIES: [(&str, f64, f64); 15] = [

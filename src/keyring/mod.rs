@@ -23,8 +23,8 @@ pub(crate) const MAX_KEYS: usize = 8;
 /// each step on every node before you start the next.
 ///
 /// ```
-/// use grapevine::Node;
-/// use grapevine::keyring::{Keyring, SecretKey};
+/// use grapevine_cluster::Node;
+/// use grapevine_cluster::keyring::{Keyring, SecretKey};
 /// use std::time::Duration;
 ///
 /// let keyring = Keyring::new(SecretKey::generate()?);
@@ -34,7 +34,7 @@ pub(crate) const MAX_KEYS: usize = 8;
 ///
 /// second.wait_joined(Duration::from_secs(10))?;
 /// assert!(stranger.member(first.addr()).is_none());
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keyring {

@@ -27,14 +27,14 @@ const STACK_BYTES: usize = 8 << 10;
 /// Clones share one allocation, which is zeroed when the last clone is dropped.
 ///
 /// ```
-/// use grapevine::keyring::SecretKey;
+/// use grapevine_cluster::keyring::SecretKey;
 ///
 /// let key = SecretKey::generate()?;
 /// let same: SecretKey = key.to_base64().parse()?;
 /// assert_eq!(same, key);
 /// assert!(!format!("{key:?}").contains(key.to_base64().as_str()));
 /// assert!("a pass phrase".parse::<SecretKey>().is_err());
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Clone)]
 pub struct SecretKey(Arc<Secret>);

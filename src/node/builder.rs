@@ -25,7 +25,7 @@ use crate::value::IntoValue;
 /// The setters never fail. If a setting is invalid, [`Builder::start`] returns the error.
 ///
 /// ```no_run
-/// use grapevine::Node;
+/// use grapevine_cluster::Node;
 /// use std::time::Duration;
 ///
 /// let node = Node::builder()
@@ -37,7 +37,7 @@ use crate::value::IntoValue;
 ///     .interval(Duration::from_millis(500))
 ///     .initial("role", "web")
 ///     .start()?;
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Default)]
 pub struct Builder {
@@ -197,7 +197,7 @@ impl Builder {
     /// ```no_run
     /// use std::io;
     ///
-    /// let node = grapevine::Node::builder()
+    /// let node = grapevine_cluster::Node::builder()
     ///     .bind("0.0.0.0:9000")
     ///     .seed_lookup("shop-inventory", || {
     ///         let inventory = std::fs::read_to_string("/etc/shop/hosts")?;
@@ -205,7 +205,7 @@ impl Builder {
     ///         addresses.map(|addr| addr.parse().map_err(io::Error::other)).collect()
     ///     })
     ///     .start()?;
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// A node may start a cluster if it finds its own address in the list, so return an error
@@ -450,7 +450,7 @@ impl Builder {
     /// few.
     ///
     /// ```
-    /// use grapevine::{Event, EventFilter, Node};
+    /// use grapevine_cluster::{Event, EventFilter, Node};
     ///
     /// let seed = Node::builder().start()?;
     /// let builder = Node::builder().seed(seed.addr());
@@ -458,7 +458,7 @@ impl Builder {
     /// let first = events.recv();
     /// assert!(matches!(first, Some(Event::NewPeer { peer, .. }) if peer == seed.addr()));
     /// # drop(node);
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// # Errors

@@ -39,7 +39,7 @@ impl Node {
     /// `name` is empty.
     ///
     /// ```
-    /// use grapevine::Node;
+    /// use grapevine_cluster::Node;
     ///
     /// let node = Node::builder().start()?;
     /// let cache = node.extension("cache").expect("no other extension has this name");
@@ -53,7 +53,7 @@ impl Node {
     ///
     /// drop(cache);
     /// assert!(node.extension("cache").is_some());
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     #[doc(hidden)]
     pub fn extension(&self, name: &str) -> Option<Extension> {

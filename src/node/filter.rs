@@ -9,13 +9,13 @@ use crate::value::{IntoValue, Value};
 /// [`Node::owners`](crate::node::Node::owners). A member must match every condition.
 ///
 /// ```
-/// use grapevine::{MemberFilter, Node};
+/// use grapevine_cluster::{MemberFilter, Node};
 ///
 /// let node = Node::builder().initial("role", "web").initial("port", &80).start()?;
 /// let web_servers = MemberFilter::alive().with_value("role", "web").with_key("port");
 /// assert_eq!(node.members(&web_servers).len(), 1);
 /// assert_eq!(node.members(&web_servers.without_self()).len(), 0);
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Clone, Debug)]
 #[must_use]

@@ -35,10 +35,10 @@ impl Node {
     /// Returns this node's health, for use in a readiness probe or status page.
     ///
     /// ```
-    /// # let node = grapevine::Node::builder().start()?;
+    /// # let node = grapevine_cluster::Node::builder().start()?;
     /// let status = if node.health().is_ready() { 200 } else { 503 };
     /// # assert_eq!(status, 200);
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn health(&self) -> Health {
         if self.ensure_running().is_err() {

@@ -6,13 +6,13 @@ use crate::runtime::subscription::{Published, Subscription};
 /// A blocking iterator over a [`Watch`] or a [`Subscription`], which ends when the node stops.
 ///
 /// ```
-/// let node = grapevine::Node::builder().initial("port", &80).start()?;
+/// let node = grapevine_cluster::Node::builder().initial("port", &80).start()?;
 /// let watch = node.watch("port");
 /// node.stop();
 /// for change in watch {
 ///     println!("{change:?}");
 /// }
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Debug)]
 pub struct Iter<S>(S);

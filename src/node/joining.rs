@@ -20,13 +20,13 @@ impl Node {
     /// peers and no fixed port, because then nobody can be looking for it.
     ///
     /// ```
-    /// # use grapevine::Node;
+    /// # use grapevine_cluster::Node;
     /// # use std::time::Duration;
     /// let first = Node::builder().name("db").initial("port", &5432).start()?;
     /// let second = Node::builder().seed(first.addr()).start()?;
     /// second.wait_joined(Duration::from_secs(10))?;
     /// assert!(second.get("db", "port").is_some());
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// # Errors
@@ -48,13 +48,13 @@ impl Node {
     /// clusters. With an empty list, this is equivalent to [`Node::wait_joined`].
     ///
     /// ```
-    /// # use grapevine::Node;
+    /// # use grapevine_cluster::Node;
     /// # use std::time::Duration;
     /// let first = Node::builder().start()?;
     /// let second = Node::builder().start()?;
     /// second.join([first.addr()], Duration::from_secs(10))?;
     /// assert!(second.member(first.addr()).is_some());
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// # Errors

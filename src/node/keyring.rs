@@ -187,8 +187,8 @@ impl Security<'_> {
     /// without downtime, and call [`Security::check_keyring`] first to confirm that a step is safe.
     ///
     /// ```
-    /// use grapevine::Node;
-    /// use grapevine::keyring::{Keyring, SecretKey};
+    /// use grapevine_cluster::Node;
+    /// use grapevine_cluster::keyring::{Keyring, SecretKey};
     ///
     /// let mut keyring = Keyring::new(SecretKey::generate()?);
     /// let node = Node::builder().keyring(keyring.clone()).start()?;
@@ -196,7 +196,7 @@ impl Security<'_> {
     /// keyring.add(SecretKey::generate()?)?;
     /// node.security().set_keyring(Some(keyring))?;
     /// assert_eq!(node.security().secret_keys().len(), 2);
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// # Errors
@@ -264,8 +264,8 @@ impl Security<'_> {
     /// Returns a handle that follows the keyring of this node as it changes.
     ///
     /// ```
-    /// use grapevine::Node;
-    /// use grapevine::keyring::{Keyring, SecretKey};
+    /// use grapevine_cluster::Node;
+    /// use grapevine_cluster::keyring::{Keyring, SecretKey};
     ///
     /// let node = Node::builder().start()?;
     /// let reader = node.security().keyring_reader();
@@ -274,7 +274,7 @@ impl Security<'_> {
     /// node.security().set_keyring(Some(Keyring::new(SecretKey::generate()?)))?;
     /// assert!(reader.version() > before);
     /// assert_eq!(reader.keyring(), node.security().keyring());
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     #[doc(hidden)]
     pub fn keyring_reader(&self) -> KeyringReader {

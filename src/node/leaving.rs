@@ -53,12 +53,12 @@ impl Node {
     /// as long as it makes progress.
     ///
     /// ```
-    /// # use grapevine::Node;
+    /// # use grapevine_cluster::Node;
     /// # use std::time::Duration;
     /// let node = Node::builder().start()?;
     /// node.leave(Duration::from_secs(5))?;
     /// assert!(node.set("a", &1).is_err());
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// # Errors

@@ -16,9 +16,9 @@ impl Node {
     /// Serve them from your own web server with the content type `text/plain; version=0.0.4`.
     ///
     /// ```
-    /// # let node = grapevine::Node::builder().start()?;
+    /// # let node = grapevine_cluster::Node::builder().start()?;
     /// assert!(node.metrics().contains("grapevine_members{state=\"alive\"} 1\n"));
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn metrics(&self) -> String {
         write(self)

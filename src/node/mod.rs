@@ -73,7 +73,7 @@ use crate::sync::{self, Mutex};
 /// in a simulation, a dropped node just stops, and its peers report it as failed.
 ///
 /// ```
-/// use grapevine::Node;
+/// use grapevine_cluster::Node;
 /// use std::time::Duration;
 ///
 /// let first = Node::builder().start()?;
@@ -82,7 +82,7 @@ use crate::sync::{self, Mutex};
 /// first.set("greeting", "hello")?;
 /// let has_greeting = |node: &Node| node.get(first.addr(), "greeting").is_some();
 /// assert!(second.wait_until(Duration::from_secs(10), has_greeting));
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Clone)]
 #[must_use = "the node stops when its last handle is dropped"]
@@ -96,12 +96,12 @@ pub struct Node {
 /// even if the node has stopped, so use [`Node::ensure_running`] to check for that.
 ///
 /// ```
-/// let node = grapevine::Node::builder().start()?;
+/// let node = grapevine_cluster::Node::builder().start()?;
 /// let weak = node.downgrade();
 /// assert!(weak.upgrade().is_some());
 /// drop(node);
 /// assert!(weak.upgrade().is_none());
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Clone, Debug)]
 pub struct WeakNode(std::sync::Weak<Inner>);
@@ -240,13 +240,13 @@ impl Node {
     /// again.
     ///
     /// ```
-    /// use grapevine::{MemberFilter, MemberState};
-    /// # let node = grapevine::Node::builder().start()?;
+    /// use grapevine_cluster::{MemberFilter, MemberState};
+    /// # let node = grapevine_cluster::Node::builder().start()?;
     ///
     /// for member in node.members(&MemberFilter::in_state(MemberState::Failed)) {
     ///     node.forget(member.peer)?;
     /// }
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// # Errors

@@ -37,13 +37,13 @@ impl Node {
     /// lookups, use [`Node::candidates`].
     ///
     /// ```
-    /// use grapevine::{MemberFilter, Node};
+    /// use grapevine_cluster::{MemberFilter, Node};
     ///
     /// let node = Node::builder().initial("role", "cache").start()?;
     /// node.wait_joined(std::time::Duration::from_secs(10))?;
     /// let caches = MemberFilter::alive().with_value("role", "cache");
     /// println!("look for user 17 on {:?}", node.owners("user/17", 1, &caches));
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn owners(
         &self,
@@ -63,14 +63,14 @@ impl Node {
     /// three replicas in three zones, the only member of a zone holds every key.
     ///
     /// ```
-    /// use grapevine::{MemberFilter, Node};
+    /// use grapevine_cluster::{MemberFilter, Node};
     ///
     /// let node = Node::builder().zone("eu-west-1a").initial("role", "store").start()?;
     /// node.wait_joined(std::time::Duration::from_secs(10))?;
     /// let stores = MemberFilter::alive().with_value("role", "store");
     /// let replicas = node.spread_owners("user/17", 3, &stores);
     /// assert_eq!(replicas, [node.addr()]);
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn spread_owners(
         &self,
@@ -84,7 +84,7 @@ impl Node {
     /// Takes a snapshot of the live members that match `filter`, for looking up many owners.
     ///
     /// ```
-    /// use grapevine::{MemberFilter, Node};
+    /// use grapevine_cluster::{MemberFilter, Node};
     ///
     /// let node = Node::builder().initial("role", "cache").start()?;
     /// node.wait_joined(std::time::Duration::from_secs(10))?;
@@ -92,7 +92,7 @@ impl Node {
     /// for key in ["user/17", "user/18"] {
     ///     println!("{key} is on {:?}, one of {} members", caches.owners(key, 1), caches.len());
     /// }
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn candidates(&self, filter: &MemberFilter) -> Candidates {
         self.warn_if_joining();

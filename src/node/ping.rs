@@ -15,13 +15,13 @@ impl Node {
     /// reported as failed. Pinging this node itself returns zero.
     ///
     /// ```
-    /// # use grapevine::Node;
+    /// # use grapevine_cluster::Node;
     /// # use std::time::Duration;
     /// let db = Node::builder().name("db").start()?;
     /// let node = Node::builder().seed(db.addr()).start()?;
     /// node.wait_joined(Duration::from_secs(10))?;
     /// println!("{:?}", node.ping("db", Duration::from_secs(10))?);
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// # Errors

@@ -25,12 +25,12 @@ impl Node {
     /// Returns the value of a member's key, or `None` if the member or the key is unknown.
     ///
     /// ```
-    /// # use grapevine::Node;
+    /// # use grapevine_cluster::Node;
     /// let node = Node::builder().name("web-1").initial("load", &0.7).start()?;
     /// if let Some(load) = node.get("web-1", "load") {
     ///     assert_eq!(load.decode::<f64>()?, 0.7);
     /// }
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// When a member restarts, you keep getting its old values until its new map arrives, and
@@ -51,12 +51,12 @@ impl Node {
     /// Returns all of a member's entries, ordered by key.
     ///
     /// ```
-    /// # use grapevine::Node;
+    /// # use grapevine_cluster::Node;
     /// let node = Node::builder().initial("rack", "b7").start()?;
     /// for entry in node.entries(node.addr()) {
     ///     println!("{} = {}, version {}", entry.key, entry.value, entry.version);
     /// }
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn entries(&self, member: impl Into<Name>) -> Vec<Entry> {
         let name = member.into();
@@ -79,14 +79,14 @@ impl Node {
     /// [Duplicates](Member::duplicate) are left out.
     ///
     /// ```
-    /// # use grapevine::Node;
+    /// # use grapevine_cluster::Node;
     /// let node = Node::builder().start()?;
     /// node.set("service/web", "10.0.0.1:80")?;
     /// node.set("load", &0.7)?;
     /// let found = node.find("service/");
     /// assert_eq!(found.len(), 1);
     /// assert_eq!(&*found[0].key, "service/web");
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn find(&self, prefix: &str) -> Vec<Entry> {
         self.warn_if_joining();
@@ -97,10 +97,10 @@ impl Node {
     /// member.
     ///
     /// ```
-    /// # use grapevine::Node;
+    /// # use grapevine_cluster::Node;
     /// let node = Node::builder().initial("shard/1", "ok").initial("shard/10", "ok").start()?;
     /// assert_eq!(node.find_key("shard/1").len(), 1);
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn find_key(&self, key: &str) -> Vec<Entry> {
         self.warn_if_joining();
@@ -117,13 +117,13 @@ impl Node {
     /// address order.
     ///
     /// ```
-    /// use grapevine::{MemberFilter, Node};
+    /// use grapevine_cluster::{MemberFilter, Node};
     ///
     /// let node = Node::builder().start()?;
     /// for member in node.members(&MemberFilter::all()) {
     ///     println!("{} is {} and has {} keys", member.name, member.state, member.keys);
     /// }
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn members(&self, filter: &MemberFilter) -> Vec<Member> {
         self.read_selected(filter, Core::peer)
@@ -135,13 +135,13 @@ impl Node {
     /// fail or restart in between.
     ///
     /// ```
-    /// use grapevine::{MemberFilter, Node};
+    /// use grapevine_cluster::{MemberFilter, Node};
     ///
     /// let node = Node::builder().initial("shard/7", "ready").start()?;
     /// for (member, shards) in node.members_with_entries(&MemberFilter::alive(), "shard/") {
     ///     println!("{} serves {} shards", member.name, shards.len());
     /// }
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn members_with_entries(
         &self,

@@ -21,14 +21,14 @@ impl Node {
     /// simpler if you only need entries.
     ///
     /// ```
-    /// use grapevine::{Event, EventFilter, Node};
+    /// use grapevine_cluster::{Event, EventFilter, Node};
     ///
     /// let node = Node::builder().start()?;
     /// let events = node.subscribe(EventFilter::all());
     /// node.set("a", &1)?;
     /// assert_eq!(events.recv(), Some(Event::Ready));
     /// assert!(matches!(events.recv(), Some(Event::Update { key, .. }) if key == "a"));
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn subscribe(&self, filter: EventFilter) -> Subscription {
         if filter.wants_current_state() {

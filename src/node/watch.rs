@@ -79,7 +79,7 @@ impl Node {
     /// by both member and key.
     ///
     /// ```
-    /// use grapevine::{Change, Node};
+    /// use grapevine_cluster::{Change, Node};
     /// use std::collections::BTreeMap;
     ///
     /// let node = Node::builder().start()?;
@@ -100,7 +100,7 @@ impl Node {
     ///     println!("services: {addresses:?}");
     /// }
     /// # assert_eq!(addresses[&(node.addr(), "service/web".into())], "10.0.0.7:80");
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn watch(&self, prefix: &str) -> Watch {
         let events = self.subscribe(EventFilter::for_watch(prefix));
@@ -199,7 +199,7 @@ impl<T> Watch<T> {
     ///
     /// ```
     /// use crossbeam_channel::select;
-    /// use grapevine::{Node, Topic, TryRecvError};
+    /// use grapevine_cluster::{Node, Topic, TryRecvError};
     ///
     /// let node = Node::builder().start()?;
     /// let services = node.watch("service/");
@@ -219,7 +219,7 @@ impl<T> Watch<T> {
     ///         },
     ///     }
     /// }
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// `select!` doesn't advance a simulation's clock, so give it a `default` case there.

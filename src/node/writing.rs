@@ -16,10 +16,10 @@ impl Node {
     /// `value` is a reference to a type that implements `Serialize`, or a [`Value`].
     ///
     /// ```
-    /// let node = grapevine::Node::builder().start()?;
+    /// let node = grapevine_cluster::Node::builder().start()?;
     /// node.set("service/web", "10.0.0.7:80")?;
     /// node.set("load", &0.7)?;
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// # Errors
@@ -36,14 +36,14 @@ impl Node {
     /// Like [`Node::set`], with options such as a TTL.
     ///
     /// ```
-    /// use grapevine::{Node, SetOptions};
+    /// use grapevine_cluster::{Node, SetOptions};
     /// use std::time::Duration;
     ///
     /// let node = Node::builder().start()?;
     /// node.set_with("job/import", "running", SetOptions::new().ttl(Duration::from_millis(50)))?;
     /// let is_gone = |node: &Node| node.get(node.addr(), "job/import").is_none();
     /// assert!(node.wait_until(Duration::from_secs(5), is_gone));
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// # Errors
@@ -74,11 +74,11 @@ impl Node {
     /// key didn't exist.
     ///
     /// ```
-    /// # use grapevine::Node;
+    /// # use grapevine_cluster::Node;
     /// let node = Node::builder().initial("rack", "b7").start()?;
     /// assert!(node.delete("rack")?.is_some());
     /// assert!(node.delete("rack")?.is_none());
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// # Errors
@@ -98,12 +98,12 @@ impl Node {
     /// is catching up may see the other keys first, just as it could with separate writes.
     ///
     /// ```
-    /// use grapevine::{Node, Update};
+    /// use grapevine_cluster::{Node, Update};
     ///
     /// let node = Node::builder().start()?;
     /// let moved = Update::new().set("db/host", "10.0.0.7").set("db/port", &5432);
     /// node.update(moved.delete("db/error"))?;
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// # Errors
@@ -165,14 +165,14 @@ impl SetOptions {
     /// on earlier changes. Use it for bulk writes that can wait.
     ///
     /// ```
-    /// use grapevine::{Error, Node, SetOptions};
+    /// use grapevine_cluster::{Error, Node, SetOptions};
     ///
     /// let node = Node::builder().start()?;
     /// match node.set_with("load", &0.7, SetOptions::new().unless_overloaded()) {
     ///     Err(Error::Overloaded { retry_after, .. }) => println!("retry in {retry_after:?}"),
     ///     other => println!("version {}", other?),
     /// }
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn unless_overloaded(mut self) -> Self {
         self.unless_overloaded = true;

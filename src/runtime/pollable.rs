@@ -20,7 +20,7 @@ use crate::sync::{AtomicBool, Ordering};
 /// so remove it from the loop.
 ///
 /// ```
-/// use grapevine::{EventFilter, Node};
+/// use grapevine_cluster::{EventFilter, Node};
 /// use rustix::event::{PollFd, PollFlags, poll};
 ///
 /// let node = Node::builder().start()?;

@@ -29,7 +29,7 @@ use watch::{SharedView, Updates, Watches};
 /// and they outlive their writer.
 ///
 /// ```
-/// use grapevine::{Node, SharedKeys};
+/// use grapevine_cluster::{Node, SharedKeys};
 /// use std::time::Duration;
 ///
 /// let timeout = Duration::from_secs(10);
@@ -41,7 +41,7 @@ use watch::{SharedView, Updates, Watches};
 /// admin.leave(timeout)?;
 ///
 /// assert_eq!(settings.get("log_level").unwrap().as_str(), Some("debug"));
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 ///
 /// # This is not consensus
@@ -120,12 +120,12 @@ impl SharedKeys {
     /// has joined.
     ///
     /// ```
-    /// # use grapevine::{Node, SharedKeys};
+    /// # use grapevine_cluster::{Node, SharedKeys};
     /// # use std::time::Duration;
     /// let shared = SharedKeys::new(&Node::builder().start()?)?;
     /// shared.wait_readable(Duration::from_secs(30))?;
     /// let is_in_maintenance = shared.get("maintenance").is_some();
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// # Errors
@@ -181,13 +181,13 @@ impl SharedKeys {
     /// Like [`SharedKeys::set`], with options such as a TTL.
     ///
     /// ```
-    /// use grapevine::{Node, SetOptions, SharedKeys};
+    /// use grapevine_cluster::{Node, SetOptions, SharedKeys};
     /// use std::time::Duration;
     ///
     /// let shared = SharedKeys::new(&Node::builder().start()?)?;
     /// let one_hour = SetOptions::new().ttl(Duration::from_secs(3600));
     /// shared.set_with("silence/disk-full", "replacing the disk", one_hour)?;
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// # Errors
@@ -224,13 +224,13 @@ impl SharedKeys {
     /// leave out the keys that have expired since.
     ///
     /// ```
-    /// # use grapevine::{Node, SharedKeys};
+    /// # use grapevine_cluster::{Node, SharedKeys};
     /// # let old = SharedKeys::new(&Node::builder().start()?)?;
     /// # let new = SharedKeys::new(&Node::builder().start()?)?;
     /// assert_eq!(old.stale_reason(), None);
     /// let backup = old.list("");
     /// new.import(backup.into_iter().map(|entry| (entry.key, entry.value, entry.ttl)))?;
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
     /// # Errors
@@ -293,7 +293,7 @@ impl SharedKeys {
     /// change. If a key changes faster than you read, you get only its latest value.
     ///
     /// ```no_run
-    /// use grapevine::{Change, Node, SharedKeys};
+    /// use grapevine_cluster::{Change, Node, SharedKeys};
     ///
     /// let shared = SharedKeys::new(&Node::builder().start()?)?;
     /// for change in shared.watch("config/").iter() {
@@ -302,7 +302,7 @@ impl SharedKeys {
     ///         Change::Removed(it) => println!("{} is gone", it.key),
     ///     }
     /// }
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn watch(&self, prefix: &str) -> Watch<SharedEntry> {
         self.watch_for(prefix, Updates::NewValues)

@@ -166,8 +166,8 @@ impl Sim {
     /// Sets the addresses that a seed's hostname resolves to. With an empty list, lookups fail.
     ///
     /// ```
-    /// use grapevine::Node;
-    /// use grapevine::sim::Sim;
+    /// use grapevine_cluster::Node;
+    /// use grapevine_cluster::sim::Sim;
     /// use std::time::Duration;
     ///
     /// let sim = Sim::new(1);
@@ -177,7 +177,7 @@ impl Sim {
     ///
     /// sim.set_hostname("gossip.example", [first.local_addr().ip()]);
     /// second.wait_joined(Duration::from_secs(10))?;
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn set_hostname(&self, hostname: &str, ips: impl IntoIterator<Item = IpAddr>) {
         let ips = ips.into_iter().collect();

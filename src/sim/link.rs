@@ -13,8 +13,8 @@ use crate::instant::Instant;
 /// meanwhile. Their IP and UDP headers count toward the rate.
 ///
 /// ```
-/// use grapevine::Node;
-/// use grapevine::sim::{Link, Sim};
+/// use grapevine_cluster::Node;
+/// use grapevine_cluster::sim::{Link, Sim};
 /// use std::time::Duration;
 ///
 /// let sim = Sim::new(1);
@@ -23,7 +23,7 @@ use crate::instant::Instant;
 /// let modem = Link::UNLIMITED.with_delay(Duration::from_millis(25));
 /// let uplink = modem.with_bytes_per_second(32_000).with_queue(Duration::from_secs(2));
 /// sim.set_links(shop.addr(), uplink, modem.with_bytes_per_second(125_000));
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

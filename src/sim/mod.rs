@@ -8,8 +8,8 @@
 //! [a second thread](Sim#panics).
 //!
 //! ```
-//! use grapevine::sim::Sim;
-//! use grapevine::{Change, Node};
+//! use grapevine_cluster::sim::Sim;
+//! use grapevine_cluster::{Change, Node};
 //! use std::time::Duration;
 //!
 //! let sim = Sim::new(7);
@@ -21,7 +21,7 @@
 //! sim.isolate(server.addr());
 //! assert!(matches!(watch.recv(), Some(Change::Removed(_))));
 //! assert!(sim.elapsed() < Duration::from_secs(5));
-//! # Ok::<(), grapevine::Error>(())
+//! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
 //!
 //! To crash a node, call [`Node::stop`] or [`Sim::cut_power`]. To restart it, start a new node with

@@ -22,7 +22,7 @@ pub const REPLAY_AFTER: Range<Duration> = Duration::from_secs(5)..Duration::from
 ///
 /// Start from [`Faults::NONE`], which is the default:
 /// ```
-/// use grapevine::sim::{Faults, Sim};
+/// use grapevine_cluster::sim::{Faults, Sim};
 /// use std::time::Duration;
 ///
 /// let delay = Duration::from_millis(40)..Duration::from_millis(50);

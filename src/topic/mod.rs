@@ -37,7 +37,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(5);
 /// A named channel on which any member can send messages to all subscribers in the cluster.
 ///
 /// ```
-/// use grapevine::{Delivery, Node, Topic};
+/// use grapevine_cluster::{Delivery, Node, Topic};
 ///
 /// let web = Node::builder().start()?;
 /// let messages = Topic::new(&web, "cache/flush")?.subscribe();
@@ -50,7 +50,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(5);
 ///     Some(Delivery::Missed { .. }) => println!("flushing everything"),
 ///     None => println!("the node has stopped"),
 /// }
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 ///
 /// # Delivery

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 #[cfg(feature = "encryption")]
-use grapevine::keyring::{Keyring, SecretKey};
+use grapevine_cluster::keyring::{Keyring, SecretKey};
 
 /// The timeout of every wait.
 pub const LONG: Duration = secs(60);

@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::{
+use grapevine_cluster::keyring::{Keyring, SecretKey};
+use grapevine_cluster::{
     Builder, Config, Delivery, DetectorConfig, EventFilter, MemberFilter, Node, SharedKeys,
     Subscription, Topic,
 };

@@ -2,7 +2,7 @@
 
 use crate::common::skip;
 use crate::{all_alive, arrives, join, quick, with_others};
-use grapevine::{Error, MemberFilter, PeerAddr};
+use grapevine_cluster::{Error, MemberFilter, PeerAddr};
 
 #[test]
 fn nodes_find_each_other_over_either_family() {

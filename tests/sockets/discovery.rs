@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
-use grapevine::transport::UdpTransport;
-use grapevine::{Builder, Change, Config, Entry, Limits, MemberState, Node, SetOptions, Watch};
+use grapevine_cluster::transport::UdpTransport;
+use grapevine_cluster::{
+    Builder, Change, Config, Entry, Limits, MemberState, Node, SetOptions, Watch,
+};
 
 use crate::common::{ms, secs};
 use crate::{LONG, all_alive, join, quick, with_others};

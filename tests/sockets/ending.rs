@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use grapevine::{
+use grapevine_cluster::{
     Config, Delivery, DetectorConfig, Error, Event, EventFilter, EventKind, MemberFilter,
     MemberState, Node, SharedKeys, Topic,
 };

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::{Change, Event, EventFilter, Limits, Node, SetOptions, TryRecvError};
+use grapevine_cluster::{Change, Event, EventFilter, Limits, Node, SetOptions, TryRecvError};
 
 use crate::common::event_loop::{EDGE, EventLoop, ROUNDS, drain, for_each_seed};
 use crate::{LONG, quick, with_others};

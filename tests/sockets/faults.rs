@@ -7,8 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use grapevine::transport::{Transport, UdpTransport};
-use grapevine::{Builder, Config, Error, Event, EventFilter, MemberFilter, Node, SetOptions};
+use grapevine_cluster::transport::{Transport, UdpTransport};
+use grapevine_cluster::{
+    Builder, Config, Error, Event, EventFilter, MemberFilter, Node, SetOptions,
+};
 use parking_lot::Mutex;
 
 use crate::common::{ms, secs};

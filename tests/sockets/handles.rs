@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use grapevine::{Event, EventFilter, EventKind, Limits, MemberFilter, SetOptions};
+use grapevine_cluster::{Event, EventFilter, EventKind, Limits, MemberFilter, SetOptions};
 
 use crate::common::ms;
 use crate::common::reserved;
@@ -180,11 +180,12 @@ fn wait_until_ends_with_the_condition_the_time_out_or_the_node() {
 
 #[test]
 fn first_node_on_a_transport_with_a_fixed_port_waits_for_its_cluster() {
-    let network = grapevine::transport::MemoryNetwork::new();
+    let network = grapevine_cluster::transport::MemoryNetwork::new();
     let is_ready = [0, 9000].map(|port| {
         let transport = network.bind(([10, 0, 0, 1], port).into()).unwrap();
-        let builder =
-            grapevine::Node::builder().interval(Duration::from_secs(60)).transport(transport);
+        let builder = grapevine_cluster::Node::builder()
+            .interval(Duration::from_secs(60))
+            .transport(transport);
         builder.start().unwrap().health().is_ready()
     });
     assert_eq!(is_ready, [true, false]);
@@ -194,7 +195,7 @@ fn first_node_on_a_transport_with_a_fixed_port_waits_for_its_cluster() {
 fn address_is_free_after_a_stop_although_handles_remain() {
     let _others = with_others();
     // Another test could take a real port in between.
-    let network = grapevine::transport::MemoryNetwork::new();
+    let network = grapevine_cluster::transport::MemoryNetwork::new();
     let addr = "10.0.0.1:9000".parse().unwrap();
     let start = || quick().transport(network.bind(addr).unwrap()).start().unwrap();
     let stopped = start();

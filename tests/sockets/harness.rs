@@ -1,6 +1,6 @@
 //! Helpers for the tests with real sockets.
 
-use grapevine::{Builder, MemberFilter, Node};
+use grapevine_cluster::{Builder, MemberFilter, Node};
 use parking_lot::{RwLock, RwLockReadGuard};
 
 use crate::common::ms;

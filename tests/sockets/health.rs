@@ -2,7 +2,7 @@
 
 use std::net::UdpSocket;
 
-use grapevine::Health;
+use grapevine_cluster::Health;
 
 use crate::{LONG, join, quick, until, with_others};
 

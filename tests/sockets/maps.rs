@@ -2,8 +2,10 @@
 
 use std::time::Instant;
 
-use grapevine::Limits;
-use grapevine::{Error, Event, EventFilter, EventKind, MemberFilter, Node, SetOptions, Value};
+use grapevine_cluster::Limits;
+use grapevine_cluster::{
+    Error, Event, EventFilter, EventKind, MemberFilter, Node, SetOptions, Value,
+};
 
 use crate::common::secs;
 use crate::{LONG, all_alive, arrives, join, quick, with_others};

@@ -1,7 +1,7 @@
 //! Nodes on their real threads, connected by the in-memory network instead of sockets.
 
-use grapevine::transport::MemoryNetwork;
-use grapevine::{MemberState, Node};
+use grapevine_cluster::transport::MemoryNetwork;
+use grapevine_cluster::{MemberState, Node};
 
 use crate::{LONG, all_alive, arrives, quick, with_others};
 
@@ -27,8 +27,11 @@ fn nodes_notice_a_cut_and_recover_from_it() {
 #[cfg(feature = "sim")]
 fn simulator_refuses_a_node_with_a_transport() {
     let builder = quick().transport(MemoryNetwork::new().bind_any().unwrap());
-    let error = grapevine::sim::Sim::new(1).start(builder).unwrap_err();
-    assert!(matches!(error, grapevine::Error::Config { setting: "transport", .. }), "{error}");
+    let error = grapevine_cluster::sim::Sim::new(1).start(builder).unwrap_err();
+    assert!(
+        matches!(error, grapevine_cluster::Error::Config { setting: "transport", .. }),
+        "{error}"
+    );
 }
 
 #[test]

@@ -3,7 +3,9 @@
 use std::thread;
 
 use crossbeam_channel::select;
-use grapevine::{Change, Delivery, Event, EventFilter, Limits, SharedKeys, Topic, TryRecvError};
+use grapevine_cluster::{
+    Change, Delivery, Event, EventFilter, Limits, SharedKeys, Topic, TryRecvError,
+};
 
 use crate::{LONG, quick, with_others};
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fs, hint, thread};
 
-use grapevine::{Node, Topic};
+use grapevine_cluster::{Node, Topic};
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
 use crate::common::skip;

@@ -8,7 +8,7 @@ use std::ffi::c_int;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine::Error;
+use grapevine_cluster::Error;
 use grapevine_embed::host::Task;
 
 use crate::boundary::{Problem, STEP, keep, poll, received, wait};

@@ -6,8 +6,8 @@ use std::ffi::{CStr, CString, c_char, c_int};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
-use grapevine::support::hide_keys;
-use grapevine::{Error, Pollable, RecvTimeoutError};
+use grapevine_cluster::support::hide_keys;
+use grapevine_cluster::{Error, Pollable, RecvTimeoutError};
 use grapevine_service::ActError;
 
 use crate::nul;

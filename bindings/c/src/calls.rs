@@ -4,7 +4,7 @@ use std::ffi::{c_char, c_int};
 use std::ptr::{null, null_mut};
 use std::sync::{Arc, OnceLock};
 
-use grapevine::{Pollable, RecvTimeoutError};
+use grapevine_cluster::{Pollable, RecvTimeoutError};
 use grapevine_embed::host::Task;
 use grapevine_service::{self as service, ActError, Answer, CallMessage, CallOptions, json};
 use serde_json::value::RawValue;

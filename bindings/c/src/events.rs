@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int};
 use std::ptr::{null, null_mut};
 
-use grapevine::{Event, EventFilter, EventKind, Pollable, Subscription};
+use grapevine_cluster::{Event, EventFilter, EventKind, Pollable, Subscription};
 use grapevine_embed::whole_milliseconds;
 
 use crate::boundary::{poll, received, run, text, wait};

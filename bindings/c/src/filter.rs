@@ -2,7 +2,7 @@
 
 use std::ffi::{c_char, c_int, c_void};
 
-use grapevine::MemberState;
+use grapevine_cluster::MemberState;
 use grapevine_embed::{Filter, value_from_json};
 
 use crate::boundary::{Problem, optional, texts};

@@ -7,7 +7,7 @@ use std::marker::PhantomData;
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use grapevine::Error;
+use grapevine_cluster::Error;
 
 use crate::boundary::{Problem, run};
 use crate::guest;

@@ -5,7 +5,7 @@ use std::ptr::null_mut;
 use std::sync::Once;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use grapevine::{Error, Pollable, Subscription};
+use grapevine_cluster::{Error, Pollable, Subscription};
 use grapevine_embed::host::{self, LogLine};
 use log::LevelFilter;
 

@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int};
 use std::time::Duration;
 
-use grapevine::{
+use grapevine_cluster::{
     Entry, Member, MemberFilter, MemberState, Name, Node, PeerAddr, SetOptions, SharedEntry,
     Update, Value,
 };

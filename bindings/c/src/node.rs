@@ -4,8 +4,8 @@ use std::ffi::{CString, c_char, c_int};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use grapevine::support::log_lost_writes;
-use grapevine::{Error, Node};
+use grapevine_cluster::support::log_lost_writes;
+use grapevine_cluster::{Error, Node};
 use grapevine_embed::Read;
 use grapevine_embed::host::{Task, flush_log};
 use grapevine_embed::settings::Settings;

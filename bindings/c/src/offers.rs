@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int};
 use std::ptr::{null, null_mut};
 
-use grapevine::Pollable;
+use grapevine_cluster::Pollable;
 use grapevine_embed::whole_milliseconds;
 use grapevine_service::{Failure, Inbox, json};
 use serde_json::value::RawValue;

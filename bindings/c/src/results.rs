@@ -2,7 +2,7 @@
 
 use std::ffi::{c_char, c_void};
 
-use grapevine::Value;
+use grapevine_cluster::Value;
 
 use crate::boundary::Problem;
 use crate::nul;

@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int};
 use std::time::{Duration, Instant};
 
-use grapevine::{SharedEntry, SharedKeys, SharedWrite, Value};
+use grapevine_cluster::{SharedEntry, SharedKeys, SharedWrite, Value};
 use grapevine_embed::value_from_json;
 
 use crate::blocking::block;

@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int};
 use std::ptr::{null, null_mut};
 
-use grapevine::{Delivery, Pollable, Subscription, Topic, Value};
+use grapevine_cluster::{Delivery, Pollable, Subscription, Topic, Value};
 use grapevine_embed::value_from_json;
 
 use crate::blocking::block;

@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int};
 use std::ptr::null_mut;
 
-use grapevine::{Change, Pollable, SharedEntry, Watch};
+use grapevine_cluster::{Change, Pollable, SharedEntry, Watch};
 
 use crate::boundary::{Problem, poll, received, run, text, wait};
 use crate::handles::{Handle, borrow, free, give};

@@ -4,8 +4,8 @@
 //! back while Python exits is ended on the spot, and with Rust on its stack, the process aborts.
 
 use base64ct::{Base64, Encoding};
-use grapevine::support::hide_keys;
-use grapevine::{Entry, Value};
+use grapevine_cluster::support::hide_keys;
+use grapevine_cluster::{Entry, Value};
 use grapevine_service::ActError;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
@@ -83,11 +83,12 @@ impl Problem {
     }
 }
 
-impl From<grapevine::Error> for Problem {
-    fn from(error: grapevine::Error) -> Problem {
-        let advice = if let grapevine::Error::Forked = error { ", or use `attach`" } else { "" };
+impl From<grapevine_cluster::Error> for Problem {
+    fn from(error: grapevine_cluster::Error) -> Problem {
+        let advice =
+            if let grapevine_cluster::Error::Forked = error { ", or use `attach`" } else { "" };
         let problem = Problem::new(error.code(), format!("{error}{advice}"));
-        if let grapevine::Error::Stopped = error { problem.not_run() } else { problem }
+        if let grapevine_cluster::Error::Stopped = error { problem.not_run() } else { problem }
     }
 }
 

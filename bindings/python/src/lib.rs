@@ -46,7 +46,7 @@ fn directives(pattern: &str) -> Result<(Option<f64>, bool)> {
 #[pyfunction]
 fn take_log(level: i64) -> Result<Source> {
     if grapevine_embed::host::has_lost_threads() {
-        return Err(grapevine::Error::Forked.into());
+        return Err(grapevine_cluster::Error::Forked.into());
     }
     guest::prepare();
     let level = match level {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use grapevine::{
+use grapevine_cluster::{
     EventFilter, MemberFilter, Name, SetOptions, SharedKeys, SharedWrite, Topic, Update,
 };
 use grapevine_embed::settings::Settings;
@@ -316,8 +316,11 @@ impl Member {
         let service = self.with(Service::clone)?;
         service.node().begin_leaving();
         let leaving = host::Task::start_leave(move || {
-            let leave =
-                if is_default { grapevine::Node::leave_patiently } else { grapevine::Node::leave };
+            let leave = if is_default {
+                grapevine_cluster::Node::leave_patiently
+            } else {
+                grapevine_cluster::Node::leave
+            };
             leave(service.node(), Duration::from_millis(timeout))?;
             Ok("{}".to_owned())
         });

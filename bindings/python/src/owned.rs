@@ -17,7 +17,7 @@ impl<T> Owned<T> {
 
     pub(crate) fn get(&self) -> Result<Arc<T>> {
         if self.forks != guest::forks() {
-            return Err(grapevine::Error::Forked.into());
+            return Err(grapevine_cluster::Error::Forked.into());
         }
         let value = self.value.lock().unwrap_or_else(PoisonError::into_inner).clone();
         value.ok_or_else(|| Problem::new("closed", "this object has already been closed"))

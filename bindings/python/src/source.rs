@@ -3,7 +3,7 @@
 use std::os::fd::{AsFd, AsRawFd, IntoRawFd, RawFd};
 use std::time::Duration;
 
-use grapevine::{Delivery, Pollable, RecvTimeoutError, SharedEntry, Subscription, Watch};
+use grapevine_cluster::{Delivery, Pollable, RecvTimeoutError, SharedEntry, Subscription, Watch};
 use grapevine_embed::host::LogLine;
 use grapevine_service::{Failure, Inbox, IncomingCall, json};
 use pyo3::prelude::*;
@@ -85,7 +85,9 @@ impl Source {
         match item {
             Ok(item) => item.map(Some),
             Err(RecvTimeoutError::Timeout) => Ok(None),
-            Err(RecvTimeoutError::Disconnected) => Err(Problem::from(grapevine::Error::Stopped))?,
+            Err(RecvTimeoutError::Disconnected) => {
+                Err(Problem::from(grapevine_cluster::Error::Stopped))?
+            }
         }
     }
 

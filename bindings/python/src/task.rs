@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use grapevine::support::PollSignal;
-use grapevine::{Error, Pollable};
+use grapevine_cluster::support::PollSignal;
+use grapevine_cluster::{Error, Pollable};
 use grapevine_embed::host;
 use grapevine_service::Service;
 use pyo3::exceptions::{PyRecursionError, PyValueError};

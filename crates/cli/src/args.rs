@@ -95,7 +95,7 @@ pub fn move_options_after_command(words: Vec<OsString>) -> Vec<OsString> {
 /// Prints a usage error without any encryption key that it quotes, and exits.
 fn exit_with(error: &clap::Error) -> ! {
     let text = error.to_string();
-    let hidden = grapevine::support::hide_keys(&text);
+    let hidden = grapevine_cluster::support::hide_keys(&text);
     if hidden == text {
         error.exit();
     }
@@ -123,7 +123,7 @@ fn not_blank(text: &str) -> Result<String, &'static str> {
 
 /// Checks what `env_logger` would ignore, or mistake for a target.
 fn log_filter(text: &str) -> Result<String, String> {
-    let subjects = grapevine::support::log_targets();
+    let subjects = grapevine_cluster::support::log_targets();
     for directive in text.split(',').map(str::trim) {
         let (target, level) = directive.split_once('=').unwrap_or(("grapevine", directive));
         if level.parse::<LevelFilter>().is_err() {

@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use grapevine::support::unless_closed;
+use grapevine_cluster::support::unless_closed;
 use grapevine_service::json;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Value};

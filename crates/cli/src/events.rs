@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Select, TryRecvError};
-use grapevine::{Event, Subscription};
+use grapevine_cluster::{Event, Subscription};
 use grapevine_service::{Service, ServiceEvent};
 use parking_lot::Mutex;
 

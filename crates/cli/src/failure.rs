@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::io;
 
-use grapevine::Error;
+use grapevine_cluster::Error;
 use grapevine_embed::settings::SettingError;
 
 use crate::logging::note;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use env_logger::{Builder, Target};
-use grapevine::support::hide_keys;
+use grapevine_cluster::support::hide_keys;
 use log::{Level, LevelFilter, Metadata, Record};
 
 use crate::plain::printable;

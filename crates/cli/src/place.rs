@@ -7,8 +7,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use grapevine::DEFAULT_PORT;
-use grapevine::support::find_planted;
+use grapevine_cluster::DEFAULT_PORT;
+use grapevine_cluster::support::find_planted;
 use rustix::fs::{Access, access};
 use rustix::process::{getegid, getgroups};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use grapevine::{Member, MemberFilter, MemberState, Node, Value};
+use grapevine_cluster::{Member, MemberFilter, MemberState, Node, Value};
 use serde::{Deserialize, Deserializer, de};
 
 /// The states in which members are listed.
@@ -16,7 +16,7 @@ const STATES: [MemberState; 4] =
 /// ```
 /// use grapevine_embed::Filter;
 ///
-/// let node = grapevine::Node::builder().initial("role", "web").initial("port", &80).start()?;
+/// let node = grapevine_cluster::Node::builder().initial("role", "web").initial("port", &80).start()?;
 /// let json = r#"{"states": ["alive"], "with_keys": ["port"], "with_values": {"role": "web"}}"#;
 /// let filter: Filter = serde_json::from_str(json)?;
 /// assert_eq!(filter.members(&node).len(), 1);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use grapevine::{Error, Health, Name, Node};
+use grapevine_cluster::{Error, Health, Name, Node};
 
 use crate::Filter;
 

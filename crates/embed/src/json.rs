@@ -2,8 +2,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use grapevine::support::is_key;
-use grapevine::{Error, Stats, Value};
+use grapevine_cluster::support::is_key;
+use grapevine_cluster::{Error, Stats, Value};
 use grapevine_service::json::{parse, parse_typed, parse_value};
 use grapevine_service::{Service, ServiceStats};
 use serde::Serialize;

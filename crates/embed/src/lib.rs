@@ -18,6 +18,6 @@ pub mod settings;
 
 pub use filter::Filter;
 #[doc(inline)]
-pub use grapevine::support::whole_milliseconds;
+pub use grapevine_cluster::support::whole_milliseconds;
 pub use joining::Read;
 pub use json::{all_stats, entry_from_text, unix_milliseconds, value_from_json, value_from_text};

@@ -20,9 +20,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use grapevine::keyring::KeyFile;
-use grapevine::support::{check_host, hide_keys, resolve, with_port};
-use grapevine::{Builder, Config, DEFAULT_PORT, Error, Value};
+use grapevine_cluster::keyring::KeyFile;
+use grapevine_cluster::support::{check_host, hide_keys, resolve, with_port};
+use grapevine_cluster::{Builder, Config, DEFAULT_PORT, Error, Value};
 use grapevine_service::{Pattern, Service, ServiceBuilder, ServiceConfig, port_above};
 
 use crate::json::entry_from_text;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use event_loop::{EDGE, EventLoop, LEVEL, ROUNDS, drain, for_each_seed};
 use fastrand::Rng;
-use grapevine::{RecvTimeoutError, TryRecvError};
+use grapevine_cluster::{RecvTimeoutError, TryRecvError};
 use grapevine_embed::host::{Task, take_log};
 
 /// The timeout for every wait.

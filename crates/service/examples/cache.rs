@@ -31,7 +31,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{env, error::Error, fs, io, process, thread};
 
-use grapevine::{Delivery, Node, RecvTimeoutError, Subscription, Topic};
+use grapevine_cluster::{Delivery, Node, RecvTimeoutError, Subscription, Topic};
 use grapevine_service::Service;
 use serde::{Deserialize, Serialize};
 
@@ -41,7 +41,7 @@ const OWNER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Each member may hold this many items, so choose it by their size.
 const MAX_ENTRIES: usize = 100_000;
 
-/// What you cache. For bytes, use a `grapevine::Value`, or calls send them as a list of numbers.
+/// What you cache. For bytes, use a `grapevine_cluster::Value`, or calls send them as a list of numbers.
 pub type Item = Option<String>;
 type Load = dyn Fn(&str) -> io::Result<Item> + Send + Sync;
 
@@ -109,7 +109,7 @@ impl Cache {
     }
 
     /// Call this after the write has committed. Beyond about 2,000 calls a second, it waits.
-    pub fn invalidate(&self, key: &str) -> Result<(), grapevine::Error> {
+    pub fn invalidate(&self, key: &str) -> Result<(), grapevine_cluster::Error> {
         // Our own message would come too late for a read that follows right away.
         self.store.state.lock().unwrap().invalidate(Some(key));
         self.invalidations.publish(key)

@@ -8,7 +8,7 @@
 use std::time::Duration;
 use std::{env, error, process, thread};
 
-use grapevine::Node;
+use grapevine_cluster::Node;
 use grapevine_service::Service;
 use serde::{Deserialize, Serialize};
 

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, error::Error, process, thread};
 
-use grapevine::Node;
+use grapevine_cluster::Node;
 use grapevine_service::{Failure, Service};
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGINT, SIGTERM};

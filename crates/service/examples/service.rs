@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, error, process, thread};
 
-use grapevine::Node;
+use grapevine_cluster::Node;
 use grapevine_service::{Failure, Pattern, Service, ServiceBuilder, ServiceEvent};
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{SIGINT, SIGTERM};

@@ -3,8 +3,8 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use grapevine::support::resolve;
-use grapevine::{Builder, Error, Node};
+use grapevine_cluster::support::resolve;
+use grapevine_cluster::{Builder, Error, Node};
 
 use crate::config::{ServiceConfig, config};
 use crate::handle::Service;
@@ -17,10 +17,10 @@ use crate::pattern::{IntoPattern, Pattern};
 ///
 /// let service = Service::builder()
 ///     .listen("10.0.0.7:4444") // gossip uses port 4445
-///     .gossip(grapevine::Node::builder().seed("10.0.0.8:4445"))
+///     .gossip(grapevine_cluster::Node::builder().seed("10.0.0.8:4445"))
 ///     .pin("role:api")
 ///     .start()?;
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Debug, Default)]
 pub struct ServiceBuilder {
@@ -131,7 +131,7 @@ impl ServiceBuilder {
         self
     }
 
-    /// Sets whether calls stay within this node's [zone](grapevine::Builder::zone) as long as it
+    /// Sets whether calls stay within this node's [zone](grapevine_cluster::Builder::zone) as long as it
     /// has a working provider. Sharded calls ignore zones. Default: `true`.
     ///
     /// Turn it off if a zone has too few providers for its callers.
@@ -241,7 +241,7 @@ impl ServiceBuilder {
             }
             return Service::start(self.config, node);
         }
-        if grapevine::support::has_lost_threads() {
+        if grapevine_cluster::support::has_lost_threads() {
             return Err(Error::Forked);
         }
         self.config.check()?;

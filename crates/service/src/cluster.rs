@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use grapevine::{
+use grapevine_cluster::{
     Error, Event, EventFilter, EventKind, Extension, Node, PeerAddr, Subscription, TryRecvError,
     Value,
 };

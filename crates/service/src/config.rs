@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use grapevine::Error;
-use grapevine::support::at_most;
+use grapevine_cluster::Error;
+use grapevine_cluster::support::at_most;
 
 use crate::pattern::Pattern;
 

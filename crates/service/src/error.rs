@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use grapevine::support::whole_milliseconds;
+use grapevine_cluster::support::whole_milliseconds;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use serde_json::Value;

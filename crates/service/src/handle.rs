@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine::support::{DRAIN_TIME, Drain, Listener};
-use grapevine::{Error, Node, Subscription};
+use grapevine_cluster::support::{DRAIN_TIME, Drain, Listener};
+use grapevine_cluster::{Error, Node, Subscription};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -81,7 +81,7 @@ impl Service {
     pub fn start(config: ServiceConfig, node: &Node) -> Result<Service, Error> {
         config.check()?;
         node.ensure_running()?;
-        if grapevine::support::is_simulated(node) {
+        if grapevine_cluster::support::is_simulated(node) {
             let problem = "calls are not simulated; test services with real nodes on loopback";
             return Err(Error::config("node", problem.to_owned()));
         }
@@ -425,7 +425,7 @@ impl Service {
     ///     eprintln!("some calls took too long");
     /// }
     /// service.node().leave(Duration::from_secs(5))?;
-    /// # Ok::<(), grapevine::Error>(())
+    /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn drain(&self, timeout: Duration) -> bool {
         self.inner.drain(timeout)

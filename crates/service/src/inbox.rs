@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::RecvTimeoutError;
-use grapevine::support::PollSignal;
-use grapevine::{Error, Pollable};
+use grapevine_cluster::support::PollSignal;
+use grapevine_cluster::{Error, Pollable};
 use serde_json::Value;
 use serde_json::value::RawValue;
 

@@ -7,8 +7,8 @@
 
 use std::collections::HashSet;
 
-use grapevine::Error;
-use grapevine::support::{INTEGER_TOO_LARGE, Json, JsonSeed, hide_value};
+use grapevine_cluster::Error;
+use grapevine_cluster::support::{INTEGER_TOO_LARGE, Json, JsonSeed, hide_value};
 use serde::de::DeserializeSeed;
 use serde::{Deserialize, Serialize};
 
@@ -45,14 +45,14 @@ pub fn parse(text: impl AsRef<[u8]>) -> serde_json::Result<serde_json::Value> {
 
 /// Encodes JSON as a value, unless that would change it.
 #[doc(hidden)]
-pub fn parse_value(text: &str) -> Result<grapevine::Value, Error> {
+pub fn parse_value(text: &str) -> Result<grapevine_cluster::Value, Error> {
     if replace_lone_surrogates(&mut Vec::from(text)) {
         return Err(Error::Encode(LONE_SURROGATE.to_owned()));
     }
     let json =
         read(text.as_bytes()).map_err(|error| Error::Encode(format!("it is not JSON: {error}")))?;
     check_exact(text).map_err(|problem| Error::Encode(problem.to_owned()))?;
-    grapevine::Value::encode(&json)
+    grapevine_cluster::Value::encode(&json)
 }
 
 fn read(text: &[u8]) -> serde_json::Result<Json> {
@@ -137,12 +137,13 @@ pub fn parse_typed(text: &str) -> serde_json::Value {
 
 fn prints_as(json: &serde_json::Value, text: &str) -> bool {
     let has_exponent = json.is_number() && text.contains('e');
-    !has_exponent && grapevine::Value::encode(json).is_ok_and(|value| value.to_string() == text)
+    !has_exponent
+        && grapevine_cluster::Value::encode(json).is_ok_and(|value| value.to_string() == text)
 }
 
 /// Parses a `T` that may borrow from `text`, after replacing lone surrogates with U+FFFD in place.
 ///
-/// For fields that hold arbitrary JSON, use [`grapevine::Value`] or `RawValue` rather than
+/// For fields that hold arbitrary JSON, use [`grapevine_cluster::Value`] or `RawValue` rather than
 /// `serde_json::Value`.
 ///
 /// # Errors

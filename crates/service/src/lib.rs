@@ -29,7 +29,7 @@
 //!     Ok(Sum { result: result.ok_or(Failure::new("overflow", "too large"))? })
 //! })?;
 //!
-//! let gossip = grapevine::Node::builder().seed(server.node().addr());
+//! let gossip = grapevine_cluster::Node::builder().seed(server.node().addr());
 //! let client = Service::builder().gossip(gossip).start()?;
 //! client.wait_for("role:api,cmd:add", Duration::from_secs(10))?;
 //! let sum: Sum = client.act(("role:api,cmd:add", Numbers { left: 2, right: 3 }))?;

@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
-pub use grapevine::support::CALLS_LOG_TARGET;
+pub use grapevine_cluster::support::CALLS_LOG_TARGET;
 use log::Level;
 
 use crate::sync::{self, Mutex};

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine::support::{BYTES_KEY, ExactNumbers};
+use grapevine_cluster::support::{BYTES_KEY, ExactNumbers};
 use serde::Serialize;
 use serde_json::{Map, Value};
 

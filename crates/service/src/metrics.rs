@@ -2,14 +2,14 @@
 
 use std::fmt::Write;
 
-use grapevine::support::{Text, label};
+use grapevine_cluster::support::{Text, label};
 
 use crate::handle::Service;
 use crate::stats::Latency;
 
 impl Service {
     /// Returns this service's metrics in the Prometheus text format, ready to append to [the node's
-    /// metrics](grapevine::Node::metrics).
+    /// metrics](grapevine_cluster::Node::metrics).
     pub fn metrics(&self) -> String {
         write(self)
     }

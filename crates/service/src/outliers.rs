@@ -12,7 +12,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine::support::CALLS_LOG_TARGET;
+use grapevine_cluster::support::CALLS_LOG_TARGET;
 
 use crate::error::{ActError, code};
 use crate::lock::Mutex;

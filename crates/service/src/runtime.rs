@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use grapevine::{Error, Extension, Node};
+use grapevine_cluster::{Error, Extension, Node};
 
 use crate::actions::group::Group;
 use crate::actions::queue::Queue;

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use grapevine::support::milliseconds;
+use grapevine_cluster::support::milliseconds;
 use serde::{Serialize, Serializer};
 
 use crate::lock::Mutex;

@@ -7,7 +7,7 @@ pub(crate) use std::thread;
 use std::time::Instant;
 
 pub(crate) use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
-pub(crate) use grapevine::support::{unpredictable, wall_clock};
+pub(crate) use grapevine_cluster::support::{unpredictable, wall_clock};
 // Only for the list of subscribers, which the library defines.
 pub(crate) use parking_lot::Mutex;
 #[cfg(not(target_has_atomic = "64"))]

@@ -5,7 +5,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use grapevine::support;
+use grapevine_cluster::support;
 
 use crate::sync::{self, thread};
 

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use grapevine::support::CALLS_LOG_TARGET;
+use grapevine_cluster::support::CALLS_LOG_TARGET;
 
 use crate::lock::Mutex;
 

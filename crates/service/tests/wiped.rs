@@ -14,9 +14,9 @@ use std::fs;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use grapevine::keyring::KeyFile;
-use grapevine::keyring::{Encryption, Keyring, SecretKey};
-use grapevine::{Error, MemberFilter, Node};
+use grapevine_cluster::keyring::KeyFile;
+use grapevine_cluster::keyring::{Encryption, Keyring, SecretKey};
+use grapevine_cluster::{Error, MemberFilter, Node};
 use grapevine_service::Service;
 use hkdf::Hkdf;
 use memory::{Needle, search};
@@ -96,7 +96,7 @@ fn have_keys() -> Vec<Needle> {
     // Invalid keys are erased, too.
     text.replace_range(20..21, "!");
     assert!(text.parse::<SecretKey>().is_err() && text[1..].parse::<SecretKey>().is_err());
-    assert!(grapevine::keyring::parse(text.as_bytes()).is_err());
+    assert!(grapevine_cluster::keyring::parse(text.as_bytes()).is_err());
     text.zeroize();
 
     let folder = TempDir::new().unwrap();
@@ -148,7 +148,7 @@ fn have_keys() -> Vec<Needle> {
         });
     }
     // Services call each other, first with one key and then with another.
-    let service = |ring: &Keyring, seed: Option<grapevine::PeerAddr>| {
+    let service = |ring: &Keyring, seed: Option<grapevine_cluster::PeerAddr>| {
         let gossip = Node::builder().interval(interval).keyring(ring.clone()).seeds(seed);
         Service::builder().gossip(gossip).connect_timeout(Duration::from_millis(500))
     };

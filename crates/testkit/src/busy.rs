@@ -3,8 +3,8 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use grapevine::sim::Sim;
-use grapevine::{Error, Node, SharedKeys, Topic};
+use grapevine_cluster::sim::Sim;
+use grapevine_cluster::{Error, Node, SharedKeys, Topic};
 
 use crate::{ms, secs};
 

@@ -3,9 +3,9 @@
 //! With the `GRAPEVINE_TEST_KEYED` environment variable, every cluster has a key and requires
 //! encryption. These functions then encrypt and decrypt the datagrams between tests and nodes.
 
-use grapevine::Config;
-use grapevine::internals::{Header, Message, NO_KEY, Opened, Seal};
-use grapevine::keyring::{Encryption, Keyring, SecretKey};
+use grapevine_cluster::Config;
+use grapevine_cluster::internals::{Header, Message, NO_KEY, Opened, Seal};
+use grapevine_cluster::keyring::{Encryption, Keyring, SecretKey};
 
 use crate::with;
 

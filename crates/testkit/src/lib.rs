@@ -1,5 +1,5 @@
 //! Test machinery for Grapevine. It is never published, and reaches the core of the library through
-//! `grapevine::internals`.
+//! `grapevine_cluster::internals`.
 //!
 //! A scenario runs on the simulator, which checks the [invariants](checker) after every step. There
 //! are three harnesses:

@@ -6,11 +6,11 @@ use std::num::NonZeroU32;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-use grapevine::internals::{
+use grapevine_cluster::internals::{
     Core, DeltaMessage, Engine, Fragment, Header, Instant, Message, Output, Piece, Status,
     generation_hash,
 };
-use grapevine::{Config, Error, Event, PeerAddr};
+use grapevine_cluster::{Config, Error, Event, PeerAddr};
 
 use super::forge::{Forger, digests};
 use super::keyed::{opened, sealed};

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use grapevine::sim::{Faults, Sim};
-use grapevine::{Builder, Event, MemberFilter, Node, PeerAddr, Subscription};
+use grapevine_cluster::sim::{Faults, Sim};
+use grapevine_cluster::{Builder, Event, MemberFilter, Node, PeerAddr, Subscription};
 
 use crate::{checked_sim, ms, secs};
 

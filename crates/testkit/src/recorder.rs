@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::PeerAddr;
-use grapevine::internals::{Draws, Instant, Intruder, Outbox, Purpose};
-use grapevine::sim::Sim;
+use grapevine_cluster::PeerAddr;
+use grapevine_cluster::internals::{Draws, Instant, Intruder, Outbox, Purpose};
+use grapevine_cluster::sim::Sim;
 
 /// The time between replays.
 const EVERY: Duration = Duration::from_millis(100);
@@ -81,7 +81,7 @@ impl Intruder for Recorder {
     }
 }
 
-/// Hands a [tapped](grapevine::internals::Engine::tapped) recording to the receivers that are still
+/// Hands a [tapped](grapevine_cluster::internals::Engine::tapped) recording to the receivers that are still
 /// running, in its order and from the original addresses.
 pub fn replay(sim: &Sim, recording: &[(PeerAddr, SocketAddr, Vec<u8>)]) {
     for (from, to, datagram) in recording {

@@ -8,8 +8,8 @@ use std::cell::Cell;
 use std::{env, thread};
 
 use fastrand::Rng;
-use grapevine::internals::Engine;
-use grapevine::sim::Sim;
+use grapevine_cluster::internals::Engine;
+use grapevine_cluster::sim::Sim;
 
 use crate::checker::panic_on_violations;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use grapevine::Key;
-use grapevine::{MemberFilter, MemberState, Node, PeerAddr, SharedKeys, Value};
+use grapevine_cluster::Key;
+use grapevine_cluster::{MemberFilter, MemberState, Node, PeerAddr, SharedKeys, Value};
 
 pub fn sees_alive(node: &Node, others: usize) -> Result<(), String> {
     match node.members(&MemberFilter::alive().without_self()).len() {

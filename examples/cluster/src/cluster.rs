@@ -7,8 +7,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use std::{env, fs, process, thread};
 
-use grapevine::{Builder, Delivery, Error, Event, EventFilter, EventKind, Node, PeerAddr};
-use grapevine::{Subscription, Topic};
+use grapevine_cluster::{Builder, Delivery, Error, Event, EventFilter, EventKind, Node, PeerAddr};
+use grapevine_cluster::{Subscription, Topic};
 
 use crate::screen::Screen;
 

@@ -23,7 +23,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{env, process, thread};
 
-use grapevine::{Delivery, Event, MemberState, Node, PeerAddr, SetOptions, SharedKeys, Topic};
+use grapevine_cluster::{
+    Delivery, Event, MemberState, Node, PeerAddr, SetOptions, SharedKeys, Topic,
+};
 
 use checks::{Map, sees_alive, sees_shared, sees_state, sees_value};
 use cluster::{Cluster, INTERVAL, Member, TOPIC, seconds};

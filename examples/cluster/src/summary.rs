@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use grapevine::{Event, PeerAddr};
+use grapevine_cluster::{Event, PeerAddr};
 
 use crate::cluster::{Cluster, Member};
 use crate::screen::{Screen, time};

@@ -6,7 +6,7 @@
 
 use std::{env, error::Error, io};
 
-use grapevine::{Change, Node, Pollable, TryRecvError, Watch};
+use grapevine_cluster::{Change, Node, Pollable, TryRecvError, Watch};
 use tokio::io::{Interest, unix::AsyncFd};
 
 /// Returns the next change, or `None` once the node has stopped. It is safe to cancel in `select!`.

@@ -8,7 +8,7 @@ use std::hint::black_box;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use grapevine::Node;
+use grapevine_cluster::Node;
 use grapevine_service::{Failure, Service};
 use serde_json::Value;
 

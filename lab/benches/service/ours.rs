@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::{Builder, Node};
+use grapevine_cluster::keyring::{Keyring, SecretKey};
+use grapevine_cluster::{Builder, Node};
 use grapevine_service::{Failure, Service};
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use grapevine::{Config, Event, Value};
+use grapevine_cluster::{Config, Event, Value};
 
 use crate::Settings;
 use crate::cluster::{Cluster, MS, SECOND, index};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use grapevine::internals::{Core, Engine, Faults, Instant, Message, Output};
-use grapevine::{Config, Event, PeerAddr};
+use grapevine_cluster::internals::{Core, Engine, Faults, Instant, Message, Output};
+use grapevine_cluster::{Config, Event, PeerAddr};
 use grapevine_lab::Regions;
 
 use crate::Settings;

@@ -29,8 +29,8 @@
 
 use std::time::Duration;
 
-use grapevine::sim::{Faults, Link, Scope, Sim};
-use grapevine::{
+use grapevine_cluster::sim::{Faults, Link, Scope, Sim};
+use grapevine_cluster::{
     Builder, Delivery, Event, EventFilter, Node, SetOptions, SharedKeys, Subscription, Topic,
 };
 

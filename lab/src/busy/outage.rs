@@ -1,6 +1,6 @@
 //! A whole region or zone is lost for a while, and then returns.
 
-use grapevine::{Config, Event, Value};
+use grapevine_cluster::{Config, Event, Value};
 
 use crate::Settings;
 use crate::cluster::{Cluster, MS, SECOND, index};

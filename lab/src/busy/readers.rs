@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use grapevine::{Builder, Config, EventFilter, MemberFilter, Node, Value};
+use grapevine_cluster::{Builder, Config, EventFilter, MemberFilter, Node, Value};
 
 use crate::Settings;
 

@@ -4,8 +4,8 @@
 use std::error::Error;
 use std::time::Duration;
 
-use grapevine::internals::Engine;
-use grapevine::{Config, Event, PeerAddr};
+use grapevine_cluster::internals::Engine;
+use grapevine_cluster::{Config, Event, PeerAddr};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use grapevine::{Config, Event, Value};
+use grapevine_cluster::{Config, Event, Value};
 
 use crate::cluster::{Cluster, MS, SECOND, Traffic, index};
 use crate::{Settings, cpu};

@@ -4,8 +4,8 @@
 use std::f64::consts::LN_10;
 use std::time::Duration;
 
-use grapevine::internals::AwakeInstant;
-use grapevine::internals::{Detector, Parameters, Tuning};
+use grapevine_cluster::internals::AwakeInstant;
+use grapevine_cluster::internals::{Detector, Parameters, Tuning};
 use plotters::prelude::{IntoLogRange, SeriesLabelPosition::UpperRight};
 use rayon::prelude::*;
 

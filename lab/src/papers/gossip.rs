@@ -8,9 +8,9 @@
 use std::cmp::Reverse;
 
 use fastrand::Rng;
-use grapevine::internals::Instant;
-use grapevine::internals::{Delta, DeltaEntry, Map, OwnMap, Progress, Replica};
-use grapevine::{Error, Key, Limits, Value};
+use grapevine_cluster::internals::Instant;
+use grapevine_cluster::internals::{Delta, DeltaEntry, Map, OwnMap, Progress, Replica};
+use grapevine_cluster::{Error, Key, Limits, Value};
 
 /// The size of a message without a limit.
 pub const UNLIMITED: usize = usize::MAX;

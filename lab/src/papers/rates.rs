@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use fastrand::Rng;
-use grapevine::Error;
+use grapevine_cluster::Error;
 use plotters::prelude::SeriesLabelPosition::UpperRight;
 use rayon::prelude::*;
 

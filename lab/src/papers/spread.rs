@@ -1,7 +1,7 @@
 //! How fast one update spreads by the library's reconciliation alone.
 
 use fastrand::Rng;
-use grapevine::Error;
+use grapevine_cluster::Error;
 use plotters::prelude::{IntoLogRange, SeriesLabelPosition::UpperLeft};
 use rayon::prelude::*;
 

@@ -23,7 +23,7 @@ use std::{fs, iter, thread};
 
 use clap::Parser;
 use fastrand::Rng;
-use grapevine::{
+use grapevine_cluster::{
     Error, EventFilter, Key, Limits, MemberFilter, Node, PeerAddr, SetOptions, Subscription, Value,
 };
 use parking_lot::{Mutex, RwLock};

@@ -35,14 +35,14 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 /// mode, which defaults to `require`.
 ///
 /// ```no_run
-/// use grapevine::Node;
-/// use grapevine::keyring::KeyFile;
+/// use grapevine_cluster::Node;
+/// use grapevine_cluster::keyring::KeyFile;
 /// use std::time::Duration;
 ///
 /// let file = KeyFile::new("/etc/grapevine.keys");
 /// let node = Node::builder().keyring(file.load()?).start()?;
 /// let watch = file.watch(&node, Duration::from_secs(1))?; // until `watch` is dropped
-/// # Ok::<(), grapevine::Error>(())
+/// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyFile {

@@ -24,8 +24,8 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// deterministic. Datagrams arrive immediately and in order. Clones refer to the same network.
 ///
 /// ```
-/// use grapevine::Node;
-/// use grapevine::transport::MemoryNetwork;
+/// use grapevine_cluster::Node;
+/// use grapevine_cluster::transport::MemoryNetwork;
 /// use std::time::Duration;
 ///
 /// let network = MemoryNetwork::new();

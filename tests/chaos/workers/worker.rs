@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock, OnceLock, RwLock, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{env, panic, process, thread};
 
-use grapevine::{Node, SharedKeys, Topic};
+use grapevine_cluster::{Node, SharedKeys, Topic};
 use grapevine_embed::settings::Settings;
 use grapevine_service::{ActError, Context, Failure, Service};
 use serde_json::{Value, json};
@@ -62,7 +62,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Watches the shared keys, subscribes, and starts to carry out the operations in `commands`.
-fn share(node: &Node, commands: mpsc::Receiver<String>) -> Result<(), grapevine::Error> {
+fn share(node: &Node, commands: mpsc::Receiver<String>) -> Result<(), grapevine_cluster::Error> {
     record("following", "-", json!({}));
     let shared = SharedKeys::new(node)?;
     let topic = Topic::new(node, "chaos")?;

@@ -11,7 +11,7 @@ use std::path::Path;
 use clap::error::ContextKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
-use grapevine::Value;
+use grapevine_cluster::Value;
 use grapevine_embed::entry_from_text;
 use grapevine_embed::settings::{Setting, Settings};
 use grapevine_service::json::parse_typed;

@@ -7,8 +7,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, never};
-use grapevine::support::{Published, Subscribers};
-use grapevine::{EventFilter, EventKind, Node, Subscription};
+use grapevine_cluster::support::{Published, Subscribers};
+use grapevine_cluster::{EventFilter, EventKind, Node, Subscription};
 use grapevine_service::Service;
 use parking_lot::Mutex;
 

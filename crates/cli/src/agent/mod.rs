@@ -21,7 +21,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, bounded, never, select};
-use grapevine::{Builder, Error, EventFilter, EventKind, Node, Subscription};
+use grapevine_cluster::{Builder, Error, EventFilter, EventKind, Node, Subscription};
 use grapevine_service::{Service, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;

@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, after, never};
-use grapevine::support::{DRAIN_TIME, log_lost_writes};
-use grapevine::{Error, Node, SharedKeys};
+use grapevine_cluster::support::{DRAIN_TIME, log_lost_writes};
+use grapevine_cluster::{Error, Node, SharedKeys};
 use grapevine_embed::settings::Settings;
 use grapevine_service::Service;
 

@@ -8,8 +8,8 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 use std::{io, iter, thread};
 
-use grapevine::support::{SeedLookup, with_port};
-use grapevine::{Config, DEFAULT_PORT};
+use grapevine_cluster::support::{SeedLookup, with_port};
+use grapevine_cluster::{Config, DEFAULT_PORT};
 use parking_lot::Mutex;
 
 use crate::output::{Output, Stopped};

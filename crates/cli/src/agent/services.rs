@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use grapevine::{Error, Node};
+use grapevine_cluster::{Error, Node};
 use grapevine_service::{Service, ServiceConfig};
 
 use crate::agent::serve::Commands;

@@ -9,8 +9,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
-use grapevine::Topic;
-use grapevine::support::hang_up;
+use grapevine_cluster::Topic;
+use grapevine_cluster::support::hang_up;
 use grapevine_service::log_limited;
 use grapevine_service::logging::SLOW;
 use log::Level;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io::{self, Write};
 
-use grapevine::Value;
+use grapevine_cluster::Value;
 use grapevine_embed::value_from_json;
 use grapevine_service::json;
 use serde::de::IgnoredAny;

@@ -3,9 +3,9 @@
 use std::io::{self, Read, Write};
 use std::path::Path;
 
-use grapevine::Error;
-use grapevine::keyring::KeyFile;
-use grapevine::keyring::{KeyId, Keyring, SecretKey};
+use grapevine_cluster::Error;
+use grapevine_cluster::keyring::KeyFile;
+use grapevine_cluster::keyring::{KeyId, Keyring, SecretKey};
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
@@ -89,7 +89,7 @@ fn from_input() -> Result<Keyring, Failure> {
             Err(error) => return Err(error.into()),
         }
     }
-    grapevine::keyring::parse(&text[..filled]).map_err(|error| match error {
+    grapevine_cluster::keyring::parse(&text[..filled]).map_err(|error| match error {
         Error::Keyring(problem) => Failure::Failed(format!("standard input: {problem}")),
         error => error.into(),
     })

@@ -231,9 +231,9 @@ fn plain_text(value: &Value) -> String {
         // Otherwise, a backslash followed by `n` would look like an escaped newline.
         Some(text) => printable(&text.replace('\\', "\\\\")),
         // Unlike serde_json, the library prints 0.000001 the way it was typed.
-        None if value.is_f64() => {
-            grapevine::Value::encode(value).map(|number| number.to_string()).unwrap_or_default()
-        }
+        None if value.is_f64() => grapevine_cluster::Value::encode(value)
+            .map(|number| number.to_string())
+            .unwrap_or_default(),
         None => printable_json(value.to_string()),
     }
 }

@@ -66,7 +66,7 @@ pub fn get(args: &GetArgs, scope: Scope, key: &str, peer: Option<&str>) -> Resul
         return print(&args.client, reply, failure, lines);
     }
     let json = reply.remove("value").unwrap_or_default();
-    let value = grapevine::Value::deserialize(&json).map_err(Failure::failed)?;
+    let value = grapevine_cluster::Value::deserialize(&json).map_err(Failure::failed)?;
     let bytes = match value.decode::<Vec<u8>>() {
         Ok(bytes) if !json.is_array() => bytes,
         _ => plain_text(&json).into_bytes(),
@@ -76,14 +76,14 @@ pub fn get(args: &GetArgs, scope: Scope, key: &str, peer: Option<&str>) -> Resul
     Ok(out.flush()?)
 }
 
-pub fn to_json(value: grapevine::Value) -> Value {
+pub fn to_json(value: grapevine_cluster::Value) -> Value {
     serde_json::to_value(value).unwrap_or_default()
 }
 
 fn exact(bytes: Vec<u8>) -> Result<Value, Failure> {
     match String::from_utf8(bytes) {
         Ok(text) => Ok(text.into()),
-        Err(binary) => Ok(to_json(grapevine::Value::encode(binary.as_bytes())?)),
+        Err(binary) => Ok(to_json(grapevine_cluster::Value::encode(binary.as_bytes())?)),
     }
 }
 

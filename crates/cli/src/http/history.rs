@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use crossbeam_channel::never;
-use grapevine::{Event, EventFilter, EventKind, Name};
+use grapevine_cluster::{Event, EventFilter, EventKind, Name};
 use grapevine_service::{Service, ServiceEvent};
 use parking_lot::Mutex;
 use serde::Serialize;

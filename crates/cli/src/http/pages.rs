@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use grapevine::{
+use grapevine_cluster::{
     Entry, Health, Member, MemberFilter, Name, PeerAddr, SharedEntry, SharedKeys, Value,
 };
 use grapevine_embed::unix_milliseconds;

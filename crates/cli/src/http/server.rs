@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine::Error;
-use grapevine::support::hang_up;
+use grapevine_cluster::Error;
+use grapevine_cluster::support::hang_up;
 use grapevine_service::Service;
 use parking_lot::Mutex;
 

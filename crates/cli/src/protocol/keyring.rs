@@ -1,6 +1,6 @@
 //! Encryption keys in the line protocol. Only their IDs are shown.
 
-use grapevine::{KeyUsage, MemberFilter, MemberState, Node};
+use grapevine_cluster::{KeyUsage, MemberFilter, MemberState, Node};
 use serde::Serialize;
 
 use super::Reply;

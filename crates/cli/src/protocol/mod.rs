@@ -8,8 +8,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine::support::{hide_keys, hide_value};
-use grapevine::{
+use grapevine_cluster::support::{hide_keys, hide_value};
+use grapevine_cluster::{
     Entry, Error, Event, Health, Key, Member, Name, Node, PeerAddr, SharedEntry, Value,
 };
 use grapevine_service::log_limited;

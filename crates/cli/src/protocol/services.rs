@@ -1,6 +1,6 @@
 //! Services in the line protocol.
 
-use grapevine::Error;
+use grapevine_cluster::Error;
 use grapevine_service::{ActError, ServiceInfo};
 use serde::Serialize;
 

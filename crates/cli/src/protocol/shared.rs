@@ -4,7 +4,7 @@
 //! large.
 
 use base64ct::{Base64, Encoding};
-use grapevine::{SharedEntry, Value};
+use grapevine_cluster::{SharedEntry, Value};
 use grapevine_embed::{unix_milliseconds, whole_milliseconds};
 use grapevine_service::json;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};

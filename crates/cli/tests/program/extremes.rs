@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::{Node, SetOptions, SharedKeys, Topic, Value};
+use grapevine_cluster::{Node, SetOptions, SharedKeys, Topic, Value};
 use grapevine_service::{Failure, Pattern, Service, json};
 use serde::de::IgnoredAny;
 use serde_json::json;

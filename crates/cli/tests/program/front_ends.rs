@@ -1,6 +1,6 @@
 //! Runs the cases in `tests/front_ends.json` through the library and the CLI.
 
-use grapevine::Node;
+use grapevine_cluster::Node;
 use grapevine_embed::settings::Settings;
 use grapevine_service::{Message, Service, json};
 use serde::Deserialize;

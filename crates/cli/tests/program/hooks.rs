@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use grapevine::Node;
+use grapevine_cluster::Node;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

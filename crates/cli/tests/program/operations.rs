@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use grapevine::{Error, MemberFilter, Name, SharedKeys, Topic};
+use grapevine_cluster::{Error, MemberFilter, Name, SharedKeys, Topic};
 use grapevine_embed::settings::Settings;
 use grapevine_service::{ActError, Failure, Message, Service};
 use serde::Deserialize;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use grapevine::Value;
+use grapevine_cluster::Value;
 use grapevine_embed::{value_from_json, value_from_text};
 use grapevine_service::{Message, Service};
 use proptest::collection::{btree_map, vec};

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use grapevine::Subscription;
-use grapevine::support::{Published, Subscribers, hide_keys};
+use grapevine_cluster::Subscription;
+use grapevine_cluster::support::{Published, Subscribers, hide_keys};
 use log::{Level, LevelFilter, Metadata, Record};
 use parking_lot::Mutex;
 

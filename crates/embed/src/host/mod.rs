@@ -5,10 +5,10 @@ mod logger;
 mod task;
 
 #[doc(inline)]
-pub use grapevine::support::{SpawnHook, has_lost_threads, set_spawn_hook};
+pub use grapevine_cluster::support::{SpawnHook, has_lost_threads, set_spawn_hook};
 #[cfg(unix)]
 #[doc(inline)]
-pub use grapevine::support::{
+pub use grapevine_cluster::support::{
     after_fork_in_child, after_fork_in_parent, before_fork, take_inherited_sockets,
 };
 pub use logger::{LogLine, flush_log, print_log, take_log};

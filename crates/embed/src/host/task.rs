@@ -7,8 +7,8 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
-use grapevine::Pollable;
-use grapevine::support::{self, PollSignal};
+use grapevine_cluster::Pollable;
+use grapevine_cluster::support::{self, PollSignal};
 use parking_lot::Mutex;
 
 /// The maximum number of tasks in a process.
@@ -27,7 +27,7 @@ static TASKS: AtomicUsize = AtomicUsize::new(0);
 /// use grapevine_embed::host::Task;
 /// use std::time::Duration;
 ///
-/// let node = grapevine::Node::builder().start()?;
+/// let node = grapevine_cluster::Node::builder().start()?;
 /// let joining = Task::start(move || node.wait_joined(Duration::from_secs(10)))?;
 /// joining.on_end(|| println!("this is where you would wake your event loop"));
 /// joining.recv_timeout(Duration::from_secs(60))??;

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::RecvTimeoutError;
-use grapevine::support::{PollSignal, receive, whole_milliseconds};
+use grapevine_cluster::support::{PollSignal, receive, whole_milliseconds};
 use log::Level;
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;

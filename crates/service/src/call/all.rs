@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use grapevine::{Name, PeerAddr};
+use grapevine_cluster::{Name, PeerAddr};
 use log::Level;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};

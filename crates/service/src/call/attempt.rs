@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine::Name;
+use grapevine_cluster::Name;
 use log::Level;
 use serde_json::Value;
 

@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine::Name;
+use grapevine_cluster::Name;
 use log::Level;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
@@ -75,7 +75,7 @@ pub struct CallOptions {
     /// The member to call. See [`Call::to`].
     pub to: Option<Name>,
     /// Data to attach to the call. See [`Call::custom`].
-    pub custom: Option<grapevine::Value>,
+    pub custom: Option<grapevine_cluster::Value>,
     /// Whether to delegate to the next best action. See [`Call::prior`].
     pub prior: bool,
     /// Whether to ignore the calling handler's deadline. See [`Call::detached`].
@@ -212,7 +212,7 @@ impl<'a> Call<'a> {
 
     /// Selects the provider by key. Calls with the same key go to the same provider, whichever node
     /// makes them. Providers are ranked in the same order as in
-    /// [`Node::owners`](grapevine::Node::owners).
+    /// [`Node::owners`](grapevine_cluster::Node::owners).
     ///
     /// When a provider joins or leaves, only its share of the keys moves. If a key's provider is
     /// unreachable, the call goes to the next in line. Defaults to the pattern's `shard$` field.

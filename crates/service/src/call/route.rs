@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use grapevine::Name;
+use grapevine_cluster::Name;
 
 use crate::actions::Target;
 use crate::call::attempt::Attempt;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use grapevine::PeerAddr;
+use grapevine_cluster::PeerAddr;
 
 use crate::client::clock::ProviderClock;
 use crate::config::ServiceConfig;

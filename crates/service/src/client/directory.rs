@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use fastrand::Rng;
-use grapevine::support::{Published, Subscribers};
-use grapevine::{Member, MemberFilter, MemberState, Name, Node, PeerAddr, Subscription, Value};
+use grapevine_cluster::support::{Published, Subscribers};
+use grapevine_cluster::{
+    Member, MemberFilter, MemberState, Name, Node, PeerAddr, Subscription, Value,
+};
 use log::Level;
 use serde::{Deserialize, Serialize};
 

@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine::support::look_up_host;
-use grapevine::{Name, PeerAddr};
+use grapevine_cluster::support::look_up_host;
+use grapevine_cluster::{Name, PeerAddr};
 use log::Level;
 
 use crate::client::connection::{Common, Connection, ID_BYTES, Reply, Retired};

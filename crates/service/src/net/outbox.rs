@@ -6,7 +6,7 @@ use std::net::Shutdown;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use grapevine::support::hang_up;
+use grapevine_cluster::support::hang_up;
 
 use crate::lock::{Condvar, Mutex, MutexGuard};
 use crate::net::budget::{MemoryBudget, Reservation, SMALL};

@@ -7,7 +7,7 @@ use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine::{Name, PeerAddr};
+use grapevine_cluster::{Name, PeerAddr};
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use serde_json::value::RawValue;

@@ -9,7 +9,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine::support::Unshared;
+use grapevine_cluster::support::Unshared;
 use log::Level;
 
 use crate::lock::Mutex;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use grapevine::support::hang_up;
+use grapevine_cluster::support::hang_up;
 use serde_json::Value;
 
 /// It accepts connections until the test ends.

@@ -18,7 +18,7 @@ fn a_client_of_one_service_in_a_cluster_of_three() {
     let seed = first.service.node().addr().to_string();
     let others = ["second", "third"].map(|_| {
         TestService::start_as(
-            settings().pin("role:api").gossip(grapevine::Node::builder().seed(&seed)),
+            settings().pin("role:api").gossip(grapevine_cluster::Node::builder().seed(&seed)),
         )
     });
     for (ours, name) in

@@ -2,8 +2,8 @@
 
 use std::net::UdpSocket;
 
-use grapevine::Node;
-use grapevine::internals::change_address;
+use grapevine_cluster::Node;
+use grapevine_cluster::internals::change_address;
 use grapevine_service::{Service, ServiceConfig};
 
 use crate::common::secs;
@@ -32,7 +32,8 @@ fn service_publishes_the_new_address() {
 
 #[test]
 fn service_refuses_a_simulated_node() {
-    let node = grapevine::sim::Sim::new(1).start(grapevine::Node::builder()).unwrap();
+    let node =
+        grapevine_cluster::sim::Sim::new(1).start(grapevine_cluster::Node::builder()).unwrap();
     let error = Service::builder().node(&node).start().unwrap_err();
     assert!(error.to_string().contains("not simulated"), "{error}");
 }

@@ -5,8 +5,8 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
-use grapevine::transport::{Transport, UdpTransport};
-use grapevine::{Builder, Config, Limits};
+use grapevine_cluster::transport::{Transport, UdpTransport};
+use grapevine_cluster::{Builder, Config, Limits};
 use grapevine_service::{ActError, Service, ServiceEvent};
 use parking_lot::Mutex;
 use serde::Serialize;

@@ -33,7 +33,11 @@ struct Member {
 }
 
 impl Member {
-    fn start(node: grapevine::Builder, database: &Arc<Database>, max_age: Duration) -> Member {
+    fn start(
+        node: grapevine_cluster::Builder,
+        database: &Arc<Database>,
+        max_age: Duration,
+    ) -> Member {
         let service = server().gossip(node).start().unwrap();
         let source = database.clone();
         let load = move |key: &str| {
@@ -59,7 +63,7 @@ impl Member {
     }
 }
 
-fn cluster(node: fn() -> grapevine::Builder, max_age: Duration) -> [Member; 3] {
+fn cluster(node: fn() -> grapevine_cluster::Builder, max_age: Duration) -> [Member; 3] {
     let first = Member::start(node(), &Arc::default(), max_age);
     let join = || Member::start(node().seed(first.service.node().addr()), &first.database, max_age);
     let members = [join(), join(), first];

@@ -4,7 +4,7 @@
 use std::net::{TcpListener, UdpSocket};
 use std::time::Instant;
 
-use grapevine::{Builder, Error, MemberFilter, MemberState, Subscription};
+use grapevine_cluster::{Builder, Error, MemberFilter, MemberState, Subscription};
 use grapevine_service::{ActError, Pattern, Service, ServiceEvent, ServiceInfo};
 use serde_json::Value;
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use grapevine::{Error, EventFilter};
+use grapevine_cluster::{Error, EventFilter};
 use grapevine_service::{ActError, Service, ServiceConfig};
 use serde_json::{Value, json};
 use socket2::SockRef;
@@ -96,7 +96,7 @@ fn a_dropped_service_releases_its_threads_and_descriptors() {
         for events in nodes {
             assert!(matches!(
                 events.iter().last(),
-                Some(grapevine::Event::Stopped { panicked: None, .. })
+                Some(grapevine_cluster::Event::Stopped { panicked: None, .. })
             ));
         }
         // Clients that are being served get a line saying that the service is closed.
@@ -358,7 +358,7 @@ fn closing_races_with_connections() {
         drop(next.expect("the address is free"));
         drop(service);
         for mut stream in open {
-            grapevine::support::unless_closed(stream.set_read_timeout(Some(LONG))).unwrap();
+            grapevine_cluster::support::unless_closed(stream.set_read_timeout(Some(LONG))).unwrap();
             // A connection that was being opened is closed silently. The client detects this when
             // it sends.
             let _ = std::io::Write::write(&mut stream, b"x");
@@ -473,7 +473,10 @@ fn a_handler_may_close_its_own_service() {
     finds_offers(&caller, "close:1", 0);
     let node = provider.node().subscribe(EventFilter::all());
     drop(provider);
-    assert!(matches!(node.iter().last(), Some(grapevine::Event::Stopped { panicked: None, .. })));
+    assert!(matches!(
+        node.iter().last(),
+        Some(grapevine_cluster::Event::Stopped { panicked: None, .. })
+    ));
 }
 
 /// Three threads call two providers without a pause, while `end` closes one of them.

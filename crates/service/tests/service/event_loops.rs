@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::{RecvTimeoutError, TryRecvError};
+use grapevine_cluster::{RecvTimeoutError, TryRecvError};
 use grapevine_service::{Service, ServiceEvent};
 
 use crate::common::event_loop::{EDGE, EventLoop, LEVEL, ROUNDS, drain, for_each_seed};

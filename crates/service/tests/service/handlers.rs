@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use grapevine::Error;
+use grapevine_cluster::Error;
 use grapevine_service::{ActError, Context, Failure, Service};
 use serde_json::{Value, json};
 

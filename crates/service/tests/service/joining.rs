@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use grapevine::{Health, Limits, SharedKeys};
+use grapevine_cluster::{Health, Limits, SharedKeys};
 use grapevine_service::{ActError, Failure, Service};
 use serde_json::{Value, json};
 

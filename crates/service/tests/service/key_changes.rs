@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use grapevine::Node;
-use grapevine::keyring::{Encryption, Keyring};
+use grapevine_cluster::Node;
+use grapevine_cluster::keyring::{Encryption, Keyring};
 use grapevine_service::Service;
 use serde_json::{Value, json};
 

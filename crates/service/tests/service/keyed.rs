@@ -3,8 +3,8 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-use grapevine::keyring::{Encryption, Keyring};
-use grapevine::{Builder, Node};
+use grapevine_cluster::keyring::{Encryption, Keyring};
+use grapevine_cluster::{Builder, Node};
 use grapevine_service::{ActError, Service};
 use serde_json::{Value, json};
 

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Barrier};
 use std::time::Instant;
 
-use grapevine::Builder;
-use grapevine::keyring::Keyring;
+use grapevine_cluster::Builder;
+use grapevine_cluster::keyring::Keyring;
 use grapevine_service::{ActError, Service, ServiceBuilder};
 use serde_json::{Value, json};
 

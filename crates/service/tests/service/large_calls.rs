@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use grapevine::keyring::Keyring;
+use grapevine_cluster::keyring::Keyring;
 use serde_json::{Value, json};
 
 use crate::harness::*;

@@ -1,6 +1,6 @@
 //! Map keys that are reserved for the library, and that applications can't set.
 
-use grapevine::{Error, Node, SetOptions, Value};
+use grapevine_cluster::{Error, Node, SetOptions, Value};
 use grapevine_service::ActError;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Instant;
 
-use grapevine::{Error, Health, SharedKeys, Topic};
+use grapevine_cluster::{Error, Health, SharedKeys, Topic};
 use grapevine_service::{ActError, Context, Service};
 use serde_json::{Value, json};
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use grapevine::internals::{Core, Engine, Entry, Instant, is_transient};
-use grapevine::{Key, MemberState, PeerAddr, Value};
+use grapevine_cluster::internals::{Core, Engine, Entry, Instant, is_transient};
+use grapevine_cluster::{Key, MemberState, PeerAddr, Value};
 
 use crate::checker::Checker;
 

@@ -4,8 +4,10 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine::internals::{Cause, Content, Entry, Instant, Progress, Status, is_transient};
-use grapevine::{Event, Key, PeerAddr};
+use grapevine_cluster::internals::{
+    Cause, Content, Entry, Instant, Progress, Status, is_transient,
+};
+use grapevine_cluster::{Event, Key, PeerAddr};
 
 use crate::checker::view::View;
 use crate::checker::{Broken, Delays, Rule, ensure};

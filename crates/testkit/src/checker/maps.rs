@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine::internals::{Cause, Content, Entry, Instant, Progress, is_transient};
-use grapevine::{Event, Key, MemberState, PeerAddr, Value};
+use grapevine_cluster::internals::{Cause, Content, Entry, Instant, Progress, is_transient};
+use grapevine_cluster::{Event, Key, MemberState, PeerAddr, Value};
 
 use crate::checker::history::{Run, Write, find};
 use crate::checker::view::{Held, View};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine::internals::{Instant, Status};
-use grapevine::{Event, MemberState, PeerAddr};
+use grapevine_cluster::internals::{Instant, Status};
+use grapevine_cluster::{Event, MemberState, PeerAddr};
 
 use crate::checker::view::{Seen, View};
 use crate::checker::{Broken, Rule, Truth, ensure};

@@ -16,8 +16,8 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine::PeerAddr;
-use grapevine::internals::{Cause, Engine, Instant, Monitor, Step, Violation};
+use grapevine_cluster::PeerAddr;
+use grapevine_cluster::internals::{Cause, Engine, Instant, Monitor, Step, Violation};
 use strum::{IntoStaticStr, VariantArray};
 
 use history::History;

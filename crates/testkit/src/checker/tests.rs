@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use grapevine::internals::{Content, Engine, Entry, Intruder, Outbox, Status};
-use grapevine::{Config, Event, EventKind, Key, MemberState, Value};
+use grapevine_cluster::internals::{Content, Engine, Entry, Intruder, Outbox, Status};
+use grapevine_cluster::{Config, Event, EventKind, Key, MemberState, Value};
 
 use super::view::Seen;
 use super::*;

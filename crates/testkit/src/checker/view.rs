@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{
+use grapevine_cluster::internals::{
     Cause, Entry, Instant, Map, Omitted, OwnMap, Peer, Progress, Status, Step,
 };
-use grapevine::{Event, Key, Limits, MemberState, PeerAddr};
+use grapevine_cluster::{Event, Key, Limits, MemberState, PeerAddr};
 
 /// A copy of the state of a node after a step.
 #[derive(Clone, Debug)]

@@ -4,9 +4,9 @@
 //! its body, with `SEPARATOR` between them. The first is for `peers`, and the others are for
 //! `shared-keys`. The rest of the format is added here.
 
-use grapevine::internals::{START_MS, ValueId, with_core};
-use grapevine::sim::Sim;
-use grapevine::{Builder, Error, SetOptions, SharedKeys};
+use grapevine_cluster::internals::{START_MS, ValueId, with_core};
+use grapevine_cluster::sim::Sim;
+use grapevine_cluster::{Builder, Error, SetOptions, SharedKeys};
 
 use super::input::split;
 use super::invariants;

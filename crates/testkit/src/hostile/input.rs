@@ -8,8 +8,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use grapevine::Value;
-use grapevine::internals::{Instant, Message, checksum};
+use grapevine_cluster::Value;
+use grapevine_cluster::internals::{Instant, Message, checksum};
 
 use super::mutation::Mutation;
 use super::peer;

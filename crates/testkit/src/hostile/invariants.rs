@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use grapevine::internals::{
+use grapevine_cluster::internals::{
     Content, Core, Entry, Instant, Map, Message, Output, Peer, START_MS, Span, Status,
 };
-use grapevine::{Config, EventKind, Key, MemberState, PeerAddr};
+use grapevine_cluster::{Config, EventKind, Key, MemberState, PeerAddr};
 
 /// Claims up to 2^52 ms ahead of the clock are accepted, and a node takes a slightly higher
 /// generation than the claimed one. No run lasts a day.

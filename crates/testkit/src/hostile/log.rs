@@ -4,8 +4,8 @@
 //! others are the values. An edit is an offset of two bytes, a length, and that many bytes to put
 //! there. A length of zero truncates the file instead.
 
-use grapevine::sim::Sim;
-use grapevine::{Error, SharedKeys, Value};
+use grapevine_cluster::sim::Sim;
+use grapevine_cluster::{Error, SharedKeys, Value};
 
 use super::files::{DIRECTORY, SEPARATOR, TABLE, host};
 use super::input::split;

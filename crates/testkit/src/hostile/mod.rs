@@ -15,7 +15,7 @@ pub mod values;
 
 use std::net::SocketAddr;
 
-use grapevine::PeerAddr;
+use grapevine_cluster::PeerAddr;
 
 /// The wall clock at the start of each node, in milliseconds since 1970.
 pub const START_MS: u64 = 1_720_000_000_000;

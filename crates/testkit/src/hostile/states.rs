@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine::internals::{
+use grapevine_cluster::internals::{
     DeltaMessage, End, Faults, Fragment, Handover, Instant, Intruder, Message, Outbox, Ping, Report,
 };
-use grapevine::sim::Link;
-use grapevine::{Config, Limits, PeerAddr, Value};
+use grapevine_cluster::sim::Link;
+use grapevine_cluster::{Config, Limits, PeerAddr, Value};
 
 use super::peer;
 use super::structure::{Collection, Structure};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use grapevine::internals::checksum;
+use grapevine_cluster::internals::checksum;
 
 /// The meaning of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use grapevine::internals::{End, Engine, Instant, Message, Piece, SharedChange, ValueId};
-use grapevine::{Config, Delivery, PeerAddr, Subscription, Value};
+use grapevine_cluster::internals::{End, Engine, Instant, Message, Piece, SharedChange, ValueId};
+use grapevine_cluster::{Config, Delivery, PeerAddr, Subscription, Value};
 
 use super::invariants::Before;
 use super::{invariants, peer};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use grapevine::Value;
+use grapevine_cluster::Value;
 
 /// The most characters that one byte becomes as text: a control character in a key within a key.
 const MOST_PER_BYTE: usize = 32;

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{Instant, REPLAY_AFTER};
-use grapevine::{Entry, Event, MemberFilter, MemberState, Node, PeerAddr, Value};
+use grapevine_cluster::internals::{Instant, REPLAY_AFTER};
+use grapevine_cluster::{Entry, Event, MemberFilter, MemberState, Node, PeerAddr, Value};
 
 use crate::checker::Rule;
 use crate::torture::coverage::Operation;

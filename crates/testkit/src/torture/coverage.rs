@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use grapevine::internals::Statistics;
+use grapevine_cluster::internals::Statistics;
 use strum::{IntoStaticStr, VariantArray};
 
 use crate::checker::Rule;

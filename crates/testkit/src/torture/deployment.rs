@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::internals::{Draws, Purpose};
-use grapevine::keyring::{Encryption, Keyring, SecretKey};
-use grapevine::{Builder, Config, DEFAULT_PORT, DetectorConfig, Limits, PeerAddr};
+use grapevine_cluster::internals::{Draws, Purpose};
+use grapevine_cluster::keyring::{Encryption, Keyring, SecretKey};
+use grapevine_cluster::{Builder, Config, DEFAULT_PORT, DetectorConfig, Limits, PeerAddr};
 use strum::VariantArray;
 
 use crate::torture::plan::{Plan, pick};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::internals::Instant;
-use grapevine::sim::DiskFaults;
+use grapevine_cluster::internals::Instant;
+use grapevine_cluster::sim::DiskFaults;
 
 use crate::checker::Rule;
 use crate::torture::plan::{Exit, Fault};

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{REPLAY_AFTER, Violation, with_core};
-use grapevine::{MemberFilter, MemberState};
+use grapevine_cluster::internals::{REPLAY_AFTER, Violation, with_core};
+use grapevine_cluster::{MemberFilter, MemberState};
 
 use crate::checker::{Checks, Rule};
 use crate::torture::excuse::Excuse;

@@ -3,8 +3,8 @@
 //! `Delivery::Missed` doesn't say whose messages it stands for, so during the faults, the notice
 //! for one loss hides the lack of another. This check has a quiet cluster to itself.
 
-use grapevine::Topic;
-use grapevine::internals::Violation;
+use grapevine_cluster::Topic;
+use grapevine_cluster::internals::Violation;
 
 use crate::checker::Rule;
 use crate::secs;

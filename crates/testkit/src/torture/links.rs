@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::internals::{Draws, Purpose};
-use grapevine::sim::{Link, Sim};
-use grapevine::{Config, PeerAddr};
+use grapevine_cluster::internals::{Draws, Purpose};
+use grapevine_cluster::sim::{Link, Sim};
+use grapevine_cluster::{Config, PeerAddr};
 use strum::VariantArray;
 
 use crate::torture::coverage::{Coverage, Item};

@@ -33,8 +33,8 @@ mod zones;
 
 use std::time::Duration;
 
-use grapevine::Error;
-use grapevine::internals::{Draws, Engine, Purpose, Statistics, Violation};
+use grapevine_cluster::Error;
+use grapevine_cluster::internals::{Draws, Engine, Purpose, Statistics, Violation};
 
 pub use coverage::Coverage;
 pub use deployment::{Batching, Deployment, Seeding};

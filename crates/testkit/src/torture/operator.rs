@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::internals::{
+use grapevine_cluster::internals::{
     Cause, DnsFaults, Draws, Faults, Instant, Purpose, START_MS, Scope, Violation,
 };
-use grapevine::{Builder, Config, Error, EventFilter, MemberFilter, PeerAddr};
+use grapevine_cluster::{Builder, Config, Error, EventFilter, MemberFilter, PeerAddr};
 
 use crate::busy::{self, STOP_WITHIN};
 use crate::checker::{Checks, Rule};

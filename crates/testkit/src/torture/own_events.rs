@@ -1,8 +1,8 @@
 //! Checks the events that tell an application about its own node, such as `Ready` and
 //! `ReportedFailed`.
 
-use grapevine::internals::Instant;
-use grapevine::{Event, EventFilter, EventKind, Node, PeerAddr, Subscription};
+use grapevine_cluster::internals::Instant;
+use grapevine_cluster::{Event, EventFilter, EventKind, Node, PeerAddr, Subscription};
 
 use crate::checker::Rule;
 use crate::torture::run::{Process, Run};

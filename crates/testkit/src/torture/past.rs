@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::internals::{Draws, Purpose, Violation, with_core};
-use grapevine::{Node, Refusal, Stats};
+use grapevine_cluster::internals::{Draws, Purpose, Violation, with_core};
+use grapevine_cluster::{Node, Refusal, Stats};
 use strum::VariantArray;
 
 use crate::secs;

@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::Error;
-use grapevine::internals::{DnsFaults, Draws, Faults, Purpose};
-use grapevine::sim::DiskFaults;
+use grapevine_cluster::Error;
+use grapevine_cluster::internals::{DnsFaults, Draws, Faults, Purpose};
+use grapevine_cluster::sim::DiskFaults;
 use strum::{IntoStaticStr, VariantArray};
 
 /// The simulator runs out of addresses for larger clusters.
@@ -128,7 +128,7 @@ pub struct WriteLoop {
 pub enum Exit {
     /// Without telling anyone, or saving anything.
     Crash,
-    /// By [`Node::leave`](grapevine::Node::leave).
+    /// By [`Node::leave`](grapevine_cluster::Node::leave).
     Leave,
 }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::internals::Violation;
-use grapevine::{Error, Node, SharedKeys};
+use grapevine_cluster::internals::Violation;
+use grapevine_cluster::{Error, Node, SharedKeys};
 
 use crate::checker::Rule;
 use crate::liar::FORGED_PREFIX;

@@ -5,9 +5,9 @@ use std::ops::DerefMut;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::internals::{Draws, Engine, Instant, Purpose, Violation, with_core};
-use grapevine::sim::Sim;
-use grapevine::{Entry, MemberState, Name, Node, PeerAddr, Subscription};
+use grapevine_cluster::internals::{Draws, Engine, Instant, Purpose, Violation, with_core};
+use grapevine_cluster::sim::Sim;
+use grapevine_cluster::{Entry, MemberState, Name, Node, PeerAddr, Subscription};
 
 use crate::checker::{Checks, Rule};
 use crate::torture::coverage::{Coverage, Item, Operation};

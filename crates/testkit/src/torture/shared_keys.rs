@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use grapevine::internals::{Instant, Violation, with_core};
-use grapevine::{
+use grapevine_cluster::internals::{Instant, Violation, with_core};
+use grapevine_cluster::{
     Change, Error, Health, Key, MemberFilter, MemberState, SetOptions, SharedEntry, SharedKeys,
     SharedWrite, Value, Watch,
 };

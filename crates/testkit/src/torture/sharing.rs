@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::internals::{Draws, Instant, Purpose, Violation};
-use grapevine::{Refusal, Value};
+use grapevine_cluster::internals::{Draws, Instant, Purpose, Violation};
+use grapevine_cluster::{Refusal, Value};
 
 use crate::checker::Rule;
 use crate::torture::coverage::Operation;

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::internals::{Draws, Purpose, Violation, with_core};
-use grapevine::{PeerAddr, Value};
+use grapevine_cluster::internals::{Draws, Purpose, Violation, with_core};
+use grapevine_cluster::{PeerAddr, Value};
 
 use crate::checker::Rule;
 use crate::torture::plan::{Exit, Fault};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grapevine::{
+use grapevine_cluster::{
     Change, Entry, Event, EventFilter, Key, MemberFilter, MemberState, Name, Node, PeerAddr, Stats,
     Subscription, Value, Watch,
 };

@@ -8,8 +8,8 @@ use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
-use grapevine::internals::Instant;
-use grapevine::{Delivery, Error, Message, Subscription, Topic};
+use grapevine_cluster::internals::Instant;
+use grapevine_cluster::{Delivery, Error, Message, Subscription, Topic};
 
 use crate::checker::{Checks, Rule};
 use crate::torture::coverage::Operation;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::{MemberFilter, MemberState, Node, SetOptions, Update, Value};
+use grapevine_cluster::{MemberFilter, MemberState, Node, SetOptions, Update, Value};
 
 use crate::torture::Torture;
 use crate::torture::coverage::Operation;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::Node;
-use grapevine::internals::{Instant, with_core};
+use grapevine_cluster::Node;
+use grapevine_cluster::internals::{Instant, with_core};
 
 use crate::checker::Rule;
 use crate::torture::plan::WriteLoop;

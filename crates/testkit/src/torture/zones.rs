@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::internals::with_core;
-use grapevine::{MemberFilter, Node, PeerAddr};
+use grapevine_cluster::internals::with_core;
+use grapevine_cluster::{MemberFilter, Node, PeerAddr};
 use strum::VariantArray;
 
 use crate::checker::Rule;

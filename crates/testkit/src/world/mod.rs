@@ -11,8 +11,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::internals::{Engine, Faults, Instant, Scope};
-use grapevine::{Config, Event, MemberState, PeerAddr, Value};
+use grapevine_cluster::internals::{Engine, Faults, Instant, Scope};
+use grapevine_cluster::{Config, Event, MemberState, PeerAddr, Value};
 
 use crate::checker::Checks;
 use crate::{checked_engine, seeded_rng, unchecked_engine};

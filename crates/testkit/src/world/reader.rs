@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grapevine::internals::{Instant, Snapshot};
-use grapevine::{Event, Key, MemberState, PeerAddr, Value};
+use grapevine_cluster::internals::{Instant, Snapshot};
+use grapevine_cluster::{Event, Key, MemberState, PeerAddr, Value};
 
 #[derive(Default)]
 pub struct Reader {

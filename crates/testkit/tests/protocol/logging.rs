@@ -1,7 +1,7 @@
 //! A node explains its decisions, and says nothing while there are none.
 
-use grapevine::sim::{DiskFaults, Faults, Link, Sim};
-use grapevine::{Node, SharedKeys, Topic};
+use grapevine_cluster::sim::{DiskFaults, Faults, Link, Sim};
+use grapevine_cluster::{Node, SharedKeys, Topic};
 use grapevine_testkit::nodes::{addr, at, cluster, member};
 use grapevine_testkit::{ms, secs, unchecked_sim};
 
@@ -91,7 +91,7 @@ fn name_conflict_after_a_merge_does_not_blame_the_older_member() {
 #[test]
 fn value_that_is_too_large_for_a_reader_is_named() {
     let (sim, nodes) = recorded_cluster(2);
-    let mut limits = grapevine::Limits::default();
+    let mut limits = grapevine_cluster::Limits::default();
     limits.value_bytes = 2_000;
     let _reader = sim.start(member("m2", 2).limits(limits)).unwrap();
     sim.run_for(secs(5));

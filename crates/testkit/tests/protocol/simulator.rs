@@ -3,9 +3,9 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
 
-use grapevine::internals::Cause;
-use grapevine::sim::Link;
-use grapevine::{EventFilter, Node, Value, Watch};
+use grapevine_cluster::internals::Cause;
+use grapevine_cluster::sim::Link;
+use grapevine_cluster::{EventFilter, Node, Value, Watch};
 use grapevine_testkit::{Net, checked_sim, secs};
 
 /// A node has other observers, which still receive its heartbeats.
@@ -59,7 +59,7 @@ fn restarted_node_accepts_subscribers() {
     sim.restart(nodes[0]);
     let after = sim.subscribe(nodes[0], EventFilter::all()).unwrap();
     sim.set(nodes[0], "zone", "eu-1");
-    assert_eq!(before.iter().collect::<Vec<_>>(), [grapevine::Event::Ready]);
+    assert_eq!(before.iter().collect::<Vec<_>>(), [grapevine_cluster::Event::Ready]);
     assert!(after.try_iter().any(|event| event.key() == Some("zone")));
 }
 

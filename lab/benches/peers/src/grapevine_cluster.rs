@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{io, iter};
 
-use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::transport::{Transport, UdpTransport};
-use grapevine::{
+use grapevine_cluster::keyring::{Keyring, SecretKey};
+use grapevine_cluster::transport::{Transport, UdpTransport};
+use grapevine_cluster::{
     Builder, Config, Event, EventFilter, EventKind, Limits, MemberFilter, MemberState, Node,
     PeerAddr, Subscription, Value,
 };

@@ -4,9 +4,11 @@ use std::hint::black_box;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use grapevine::internals::{HEAD_BYTES, Header, Message, Rumor, SEALED_ENVELOPE_BYTES, Seal};
-use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::{Config, PeerAddr};
+use grapevine_cluster::internals::{
+    HEAD_BYTES, Header, Message, Rumor, SEALED_ENVELOPE_BYTES, Seal,
+};
+use grapevine_cluster::keyring::{Keyring, SecretKey};
+use grapevine_cluster::{Config, PeerAddr};
 use serde_json::{Value, json};
 
 use crate::Outcome;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use grapevine::{Delivery, Node, SharedKeys, Topic};
+use grapevine_cluster::{Delivery, Node, SharedKeys, Topic};
 use serde_json::{Value, json};
 
 use crate::scenarios::random_text;

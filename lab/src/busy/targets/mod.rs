@@ -15,8 +15,8 @@ use std::error::Error;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use grapevine::internals::{Engine, Faults};
-use grapevine::{Config, Event, MemberState, PeerAddr};
+use grapevine_cluster::internals::{Engine, Faults};
+use grapevine_cluster::{Config, Event, MemberState, PeerAddr};
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 

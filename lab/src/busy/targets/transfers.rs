@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{Engine, Faults, Scope};
-use grapevine::{Config, PeerAddr, Value};
+use grapevine_cluster::internals::{Engine, Faults, Scope};
+use grapevine_cluster::{Config, PeerAddr, Value};
 use grapevine_lab::Regions;
 use grapevine_testkit::checker::Checks;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine::{Error, MemberFilter, Name, Node, PeerAddr, SetOptions};
+use grapevine_cluster::{Error, MemberFilter, Name, Node, PeerAddr, SetOptions};
 use grapevine_embed::{Filter, value_from_json};
 use grapevine_service::{self as service, ActError, ServiceInfo};
 use serde::Deserialize;
@@ -212,7 +212,7 @@ impl Query for Services {
         let line = |info: ServiceInfo| ServiceLine { is_self: info.peer == own, info };
         let services = agent.service.services().into_iter().map(line).collect();
         if agent.service.is_closed() {
-            return Err(grapevine::Error::Stopped.into());
+            return Err(grapevine_cluster::Error::Stopped.into());
         }
         Ok(Reply::Services { services })
     }

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use grapevine::{Error, Health};
+use grapevine_cluster::{Error, Health};
 use grapevine_service::{self as service, ActError, CallMessage, CallOptions, Context};
 use serde::Deserialize;
 use serde_json::value::RawValue;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
-use grapevine::{EventFilter, SharedEntry, Watch};
+use grapevine_cluster::{EventFilter, SharedEntry, Watch};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;

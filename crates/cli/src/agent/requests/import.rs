@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use grapevine::{Error, SharedKeys, SharedWrite};
+use grapevine_cluster::{Error, SharedKeys, SharedWrite};
 use serde::Deserialize;
 
 use crate::agent::state::quota::{Client, Quota, Share};

@@ -6,7 +6,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use grapevine::Node;
+use grapevine_cluster::Node;
 use serde::de::DeserializeOwned;
 
 use crate::agent::requests::waits::{MAX_WAIT, Outcome};

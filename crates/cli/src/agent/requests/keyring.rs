@@ -1,8 +1,8 @@
 //! Requests that manage encryption keys. Errors never echo an invalid value, because it may be a
 //! key.
 
-use grapevine::keyring::{Encryption, KeyId, Keyring, SecretKey};
-use grapevine::{Error, Node};
+use grapevine_cluster::keyring::{Encryption, KeyId, Keyring, SecretKey};
+use grapevine_cluster::{Error, Node};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use zeroize::Zeroizing;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use grapevine::RecvTimeoutError;
+use grapevine_cluster::RecvTimeoutError;
 use grapevine_embed::whole_milliseconds;
 use grapevine_service::{Failure, Inbox, InboxError, Pattern};
 use serde::Deserialize;

@@ -193,7 +193,8 @@ impl RequestLine {
     /// through anyway, but a key or a value must not be stored as something else.
     fn refuse_unless_call(mut self) -> RequestLine {
         if !self.is_call && self.replies_to.is_none() {
-            self.request = Err(grapevine::Error::Encode(json::LONE_SURROGATE.to_owned()).into());
+            self.request =
+                Err(grapevine_cluster::Error::Encode(json::LONE_SURROGATE.to_owned()).into());
         }
         self
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
-use grapevine::Error;
+use grapevine_cluster::Error;
 use serde_json::value::RawValue;
 
 use crate::agent::running::Agent;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine::{Error, SetOptions, SharedWrite, Topic, Value};
+use grapevine_cluster::{Error, SetOptions, SharedWrite, Topic, Value};
 use grapevine_embed::value_from_json;
 use serde::Deserialize;
 use serde_json::value::RawValue;

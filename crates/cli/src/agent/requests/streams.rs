@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, TryRecvError, bounded, select_biased};
-use grapevine::{EventFilter, Topic};
+use grapevine_cluster::{EventFilter, Topic};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -160,7 +160,7 @@ fn watch<E: Watched + Send + 'static>(
     known: Option<KnownView>,
     is_complete: bool,
     wait: impl FnOnce(&Agent, &Requester) -> bool + Send + 'static,
-    start: impl FnOnce(&Agent) -> grapevine::Watch<E> + Send + 'static,
+    start: impl FnOnce(&Agent) -> grapevine_cluster::Watch<E> + Send + 'static,
 ) -> Result<Stream, ReplyError> {
     agent.node.ensure_running()?;
     let Some(known) = known else {
@@ -210,7 +210,7 @@ fn write_events(events: &events::Events, client: &Requester, writer: &Writer) ->
 /// Writes the entries of an incomplete view, and then its changes while `wait` runs. Returns the
 /// result of `wait`.
 fn write_while_syncing<E: Watched>(
-    watch: &grapevine::Watch<E>,
+    watch: &grapevine_cluster::Watch<E>,
     writer: &Writer,
     wait: impl FnOnce() -> bool + Send,
 ) -> io::Result<bool> {
@@ -230,7 +230,7 @@ fn write_while_syncing<E: Watched>(
 
 /// Completes the initial state, and writes changes until the client is gone or the node stops.
 fn write_synced<E: Watched>(
-    watch: &grapevine::Watch<E>,
+    watch: &grapevine_cluster::Watch<E>,
     client: &Requester,
     writer: &Writer,
 ) -> io::Result<()> {
@@ -240,7 +240,7 @@ fn write_synced<E: Watched>(
 
 /// Writes the changes that a watch has already found, and an event to mark their end.
 fn write_found<E: Watched>(
-    watch: &grapevine::Watch<E>,
+    watch: &grapevine_cluster::Watch<E>,
     writer: &Writer,
     event: &str,
 ) -> io::Result<()> {

@@ -9,7 +9,7 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine::Error;
+use grapevine_cluster::Error;
 use grapevine_service::log_limited;
 use grapevine_service::logging::SLOW;
 use grapevine_service::{self as service, Context, Pattern, Service};

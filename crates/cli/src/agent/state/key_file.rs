@@ -3,8 +3,8 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use grapevine::keyring::{KeyFile, Keyring, SecretKey};
-use grapevine::{Error, KeyFileWatch, Node};
+use grapevine_cluster::keyring::{KeyFile, Keyring, SecretKey};
+use grapevine_cluster::{Error, KeyFileWatch, Node};
 
 use crate::failure::Failure;
 use crate::protocol::{Reply, ReplyError};

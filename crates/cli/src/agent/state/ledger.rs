@@ -16,7 +16,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use grapevine::{Node, Value};
+use grapevine_cluster::{Node, Value};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use grapevine::{Error, Node, SetOptions, Value};
+use grapevine_cluster::{Error, Node, SetOptions, Value};
 use grapevine_embed::value_from_json;
 use serde::Deserialize;
 use serde_json::value::RawValue;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine::{Change, Entry, SharedEntry, Watch};
+use grapevine_cluster::{Change, Entry, SharedEntry, Watch};
 use grapevine_service::json;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -60,7 +60,7 @@ pub struct Place {
 pub trait Watched: Serialize {
     fn place(&self) -> Place;
 
-    fn value(&self) -> &grapevine::Value;
+    fn value(&self) -> &grapevine_cluster::Value;
 
     /// Whether this entry continues the known entry in its place, rather than replacing it.
     fn continues(&self, known: &Value) -> bool;
@@ -71,7 +71,7 @@ impl Watched for Entry {
         Place { peer: Some(self.peer.to_string()), key: self.key.to_string() }
     }
 
-    fn value(&self) -> &grapevine::Value {
+    fn value(&self) -> &grapevine_cluster::Value {
         &self.value
     }
 
@@ -86,7 +86,7 @@ impl Watched for SharedEntry {
         Place { peer: None, key: self.key.to_string() }
     }
 
-    fn value(&self) -> &grapevine::Value {
+    fn value(&self) -> &grapevine_cluster::Value {
         &self.value
     }
 

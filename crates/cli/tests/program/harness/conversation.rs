@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, unbounded};
-use grapevine::support::hang_up;
+use grapevine_cluster::support::hang_up;
 use serde_json::{Value, json};
 
 use super::{LONG, Process, has};

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
-use grapevine::keyring::{Encryption, Keyring, SecretKey};
+use grapevine_cluster::keyring::{Encryption, Keyring, SecretKey};
 use serde_json::json;
 use tempfile::TempDir;
 

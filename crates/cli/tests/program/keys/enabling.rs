@@ -1,7 +1,7 @@
 //! Turns encryption on and off again in a running cluster, one node at a time, while every node is
 //! writing.
 
-use grapevine::keyring::Encryption;
+use grapevine_cluster::keyring::Encryption;
 use serde_json::json;
 
 use super::{Cluster, key_file, new_key, ring};

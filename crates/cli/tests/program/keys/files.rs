@@ -5,8 +5,8 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
-use grapevine::keyring::KeyFile;
-use grapevine::keyring::{Encryption, SecretKey};
+use grapevine_cluster::keyring::KeyFile;
+use grapevine_cluster::keyring::{Encryption, SecretKey};
 use serde_json::json;
 use tempfile::TempDir;
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::Write;
 
-use grapevine::keyring::{Encryption, SecretKey};
+use grapevine_cluster::keyring::{Encryption, SecretKey};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -100,8 +100,8 @@ fn library_prints_no_keys() {
     let secret = Secret::of(&key);
     let keyring = ring(&[&key, &new_key()], Encryption::Require);
     let file = key_file(&folder, "keys", &keyring);
-    let builder = grapevine::Node::builder().keyring(keyring.clone());
-    let mut config = grapevine::Config::default();
+    let builder = grapevine_cluster::Node::builder().keyring(keyring.clone());
+    let mut config = grapevine_cluster::Config::default();
     config.keyring = Some(keyring.clone());
     let mut shown = vec![format!("{key:?} {key} {keyring:#?} {builder:#?} {config:#?} {file:?}")];
     let node = builder.start().unwrap();
@@ -115,8 +115,8 @@ fn library_prints_no_keys() {
     let damaged = format!("{}!", &text[..43]);
     let errors = [
         damaged.parse::<SecretKey>().map(drop),
-        grapevine::keyring::parse(format!("{damaged}\n").as_bytes()).map(drop),
-        text.parse::<grapevine::keyring::KeyId>().map(drop),
+        grapevine_cluster::keyring::parse(format!("{damaged}\n").as_bytes()).map(drop),
+        text.parse::<grapevine_cluster::keyring::KeyId>().map(drop),
         text.parse::<Encryption>().map(drop),
         keyring.clone().remove(key.id()),
     ];
@@ -148,7 +148,7 @@ fn key_in_the_wrong_place_is_refused_but_not_printed() {
             let error = Process::start(&mut agent_command(&[option, text])).end().err;
             assert!(!error.is_empty() && !secret.is_in(&error), "{option}: {error}");
         }
-        let builder = grapevine::Node::builder;
+        let builder = grapevine_cluster::Node::builder;
         for builder in [builder().seed(text), builder().cluster(text), builder().zone(text)] {
             let error = format!("{:?}", builder.start().unwrap_err());
             assert!(!secret.is_in(&error), "{error}");
@@ -182,7 +182,7 @@ fn key_of_all_zeros_is_refused() {
 
 #[test]
 fn errors_do_not_quote_values() {
-    let value = grapevine::Value::encode("hunter2").unwrap();
+    let value = grapevine_cluster::Value::encode("hunter2").unwrap();
     let mut errors = vec![value.decode::<Vec<u32>>().unwrap_err().to_string()];
     let agent = Agent::start(&[]);
     for request in [

@@ -1,6 +1,6 @@
 //! Nodes with a missing or wrong encryption key learn nothing, and the cluster doesn't list them.
 
-use grapevine::keyring::{Encryption, SecretKey};
+use grapevine_cluster::keyring::{Encryption, SecretKey};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 
-use grapevine::keyring::{Encryption, SecretKey};
+use grapevine_cluster::keyring::{Encryption, SecretKey};
 use serde_json::json;
 
 use super::{Cluster, new_key, ring};

@@ -19,8 +19,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use grapevine::keyring::KeyFile;
-use grapevine::keyring::{Encryption, Keyring, SecretKey};
+use grapevine_cluster::keyring::KeyFile;
+use grapevine_cluster::keyring::{Encryption, Keyring, SecretKey};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -3,7 +3,7 @@
 
 use std::io::Write;
 
-use grapevine::keyring::Encryption;
+use grapevine_cluster::keyring::Encryption;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

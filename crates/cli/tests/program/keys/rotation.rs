@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use grapevine::keyring::Encryption;
+use grapevine_cluster::keyring::Encryption;
 use serde_json::json;
 
 use super::{Cluster, FAILED, Writer, key_file, new_key, ring};

@@ -1,6 +1,6 @@
 //! Steps that would cut members off are refused.
 
-use grapevine::keyring::Encryption;
+use grapevine_cluster::keyring::Encryption;
 use serde_json::json;
 
 use super::{Cluster, key_file, new_key, ring};

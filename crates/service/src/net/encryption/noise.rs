@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 
-use grapevine::support::overwrite_the_stack;
+use grapevine_cluster::support::overwrite_the_stack;
 use snow::{Builder, HandshakeState, StatelessTransportState};
 
 use crate::net::encryption::{Answer, MESSAGE_BYTES};
@@ -103,7 +103,7 @@ impl Session {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use grapevine::keyring::SecretKey;
+    use grapevine_cluster::keyring::SecretKey;
 
     fn hex(bytes: &[u8]) -> String {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()

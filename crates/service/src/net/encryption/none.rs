@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::io;
 
-use grapevine::Node;
+use grapevine_cluster::Node;
 
 use crate::net::encryption::{Answer, Hello, PREAMBLE_BYTES, Refused};
 

@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
-use grapevine::keyring::{Encryption, KeyId, Keyring, SecretKey};
-use grapevine::{KeyringReader, Node};
+use grapevine_cluster::keyring::{Encryption, KeyId, Keyring, SecretKey};
+use grapevine_cluster::{KeyringReader, Node};
 
 use crate::net::encryption::{Answer, Hello, MAGIC, MESSAGE_BYTES, PREAMBLE_BYTES, Refused, noise};
 

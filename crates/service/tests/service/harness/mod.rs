@@ -11,8 +11,8 @@ use std::thread;
 use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
-use grapevine::keyring::{Encryption, Keyring, SecretKey};
-use grapevine::{Builder, DetectorConfig, MemberFilter, MemberState, Node};
+use grapevine_cluster::keyring::{Encryption, Keyring, SecretKey};
+use grapevine_cluster::{Builder, DetectorConfig, MemberFilter, MemberState, Node};
 use grapevine_service::{Service, ServiceBuilder, ServiceInfo, ServiceStats};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use serde_json::{Value, json};

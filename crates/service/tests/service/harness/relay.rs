@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use grapevine::support::{hang_up, unless_closed};
+use grapevine_cluster::support::{hang_up, unless_closed};
 use parking_lot::Mutex;
 
 /// The direction of traffic.

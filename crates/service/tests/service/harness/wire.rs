@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use grapevine::support::unless_closed;
+use grapevine_cluster::support::unless_closed;
 use grapevine_service::Service;
 use serde_json::{Value, json};
 use socket2::SockRef;

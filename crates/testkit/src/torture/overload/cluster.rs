@@ -5,9 +5,9 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::internals::{Draws, Purpose, Violation};
-use grapevine::sim::Sim;
-use grapevine::{
+use grapevine_cluster::internals::{Draws, Purpose, Violation};
+use grapevine_cluster::sim::Sim;
+use grapevine_cluster::{
     Delivery, Error, MemberFilter, MemberState, Node, SetOptions, SharedKeys, Subscription, Topic,
 };
 

@@ -9,7 +9,7 @@ mod cluster;
 
 use std::time::Duration;
 
-use grapevine::SharedKeys;
+use grapevine_cluster::SharedKeys;
 use strum::VariantArray;
 
 use crate::checker::Rule;

@@ -2,7 +2,7 @@
 //! replaced, and hosts boot without a network or the right time.
 
 use fastrand::Rng;
-use grapevine::{Error, EventFilter, MemberFilter, Node, PeerAddr, SetOptions, SharedKeys};
+use grapevine_cluster::{Error, EventFilter, MemberFilter, Node, PeerAddr, SetOptions, SharedKeys};
 
 use crate::checker::Rule;
 use crate::recorder::replay;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::internals::Violation;
-use grapevine::sim::{Faults, Sim};
-use grapevine::{Builder, MemberFilter, Node, PeerAddr, SharedKeys};
+use grapevine_cluster::internals::Violation;
+use grapevine_cluster::sim::{Faults, Sim};
+use grapevine_cluster::{Builder, MemberFilter, Node, PeerAddr, SharedKeys};
 
 use crate::busy::{self, STOP_WITHIN};
 use crate::checker::Rule;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::sim::DiskFaults;
-use grapevine::{Error, Node};
+use grapevine_cluster::sim::DiskFaults;
+use grapevine_cluster::{Error, Node};
 
 use crate::checker::Rule;
 use crate::torture::deployment::keyring;

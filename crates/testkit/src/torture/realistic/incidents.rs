@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::PeerAddr;
+use grapevine_cluster::PeerAddr;
 use strum::VariantArray;
 
 use crate::checker::Rule;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine::{SetOptions, SharedWrite};
+use grapevine_cluster::{SetOptions, SharedWrite};
 
 use crate::checker::Rule;
 use crate::torture::plan::log_uniform;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use grapevine::{Delivery, Node, Subscription, Topic};
+use grapevine_cluster::{Delivery, Node, Subscription, Topic};
 
 use crate::checker::Rule;
 use crate::secs;

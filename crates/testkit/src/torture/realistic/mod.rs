@@ -14,7 +14,7 @@ mod load;
 mod messages;
 
 use fastrand::Rng;
-use grapevine::Error;
+use grapevine_cluster::Error;
 use strum::VariantArray;
 
 use crate::secs;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::sim::{Faults, Link, Sim};
-use grapevine::{Node, PeerAddr};
+use grapevine_cluster::sim::{Faults, Link, Sim};
+use grapevine_cluster::{Node, PeerAddr};
 use grapevine_testkit::nodes::{addr, at, cluster, each_seed, is_whole, live_peers, start_all};
 use grapevine_testkit::{checked_sim, ms, secs, unchecked_sim};
 

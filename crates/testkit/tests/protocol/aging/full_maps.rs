@@ -1,7 +1,7 @@
 //! Maps and tables that have grown to their limits.
 
-use grapevine::sim::Sim;
-use grapevine::{Error, Limits, Node, Refusal, SetOptions, SharedKeys, Topic};
+use grapevine_cluster::sim::Sim;
+use grapevine_cluster::{Error, Limits, Node, Refusal, SetOptions, SharedKeys, Topic};
 use grapevine_testkit::nodes::{addr, at, round_trip, start_all};
 use grapevine_testkit::{checked_sim, ms, secs, unchecked_sim, with};
 

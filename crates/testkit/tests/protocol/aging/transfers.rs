@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::Node;
-use grapevine::sim::{Link, Sim};
+use grapevine_cluster::Node;
+use grapevine_cluster::sim::{Link, Sim};
 use grapevine_testkit::nodes::cluster;
 use grapevine_testkit::{ms, secs, unchecked_sim};
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine::sim::{Link, Sim};
-use grapevine::{Node, SharedKeys};
+use grapevine_cluster::sim::{Link, Sim};
+use grapevine_cluster::{Node, SharedKeys};
 use grapevine_testkit::nodes::{addr, at, cluster, is_whole, live_peers, round_trip, start_all};
 use grapevine_testkit::{ms, secs, seeded_rng, sized, unchecked_sim};
 

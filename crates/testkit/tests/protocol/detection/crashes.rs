@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-use grapevine::MemberState;
-use grapevine::sim::Faults;
+use grapevine_cluster::MemberState;
+use grapevine_cluster::sim::Faults;
 use grapevine_testkit::nodes::{cluster, is_whole};
 use grapevine_testkit::world::{Verdict, World, check, lan, lossy, on, shown};
 use grapevine_testkit::{ms, sized, unchecked_sim};

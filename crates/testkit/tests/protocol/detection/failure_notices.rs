@@ -1,6 +1,6 @@
 //! Telling a member that it was reported as failed.
 
-use grapevine::{EventFilter, EventKind, Node, PeerAddr, Subscription};
+use grapevine_cluster::{EventFilter, EventKind, Node, PeerAddr, Subscription};
 use grapevine_testkit::nodes::{cluster, each_seed};
 use grapevine_testkit::{secs, unchecked_sim};
 

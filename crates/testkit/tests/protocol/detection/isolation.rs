@@ -1,6 +1,6 @@
 //! What ends an isolation.
 
-use grapevine::{Event, EventFilter};
+use grapevine_cluster::{Event, EventFilter};
 use grapevine_testkit::nodes::{MINUTE, cluster, each_seed, is_whole, live_peers, round_trip};
 use grapevine_testkit::{checked_sim, ms, secs};
 

@@ -1,7 +1,7 @@
 //! Loss, delay and outages of the whole network, and the start and idle traffic of a cluster.
 
-use grapevine::Config;
-use grapevine::internals::Faults;
+use grapevine_cluster::Config;
+use grapevine_cluster::internals::Faults;
 use grapevine_testkit::keyed::is_keyed;
 use grapevine_testkit::world::{Verdict, World, check, distant, lan, lossy, on, secs, shown};
 use grapevine_testkit::{config, sized};

@@ -1,7 +1,7 @@
 //! Tests of failure detection with whole nodes.
 
-use grapevine::internals::Faults;
-use grapevine::{Config, DetectorConfig, Event, MemberState, PeerAddr};
+use grapevine_cluster::internals::Faults;
+use grapevine_cluster::{Config, DetectorConfig, Event, MemberState, PeerAddr};
 use grapevine_testkit::{Net, config, ms, secs, sized, with};
 
 fn failures(net: &Net, nodes: &[PeerAddr]) -> usize {

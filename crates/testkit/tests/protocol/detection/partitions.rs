@@ -1,7 +1,7 @@
 //! Complete partitions, and partial ones (Alfatafta et al., OSDI 2020).
 
-use grapevine::Config;
-use grapevine::internals::Faults;
+use grapevine_cluster::Config;
+use grapevine_cluster::internals::Faults;
 use grapevine_testkit::sized;
 use grapevine_testkit::world::{Verdict, World, check, distant, lan, on, secs};
 

@@ -1,7 +1,7 @@
 //! The round trip to one member.
 
-use grapevine::Error;
-use grapevine::sim::{Faults, Scope};
+use grapevine_cluster::Error;
+use grapevine_cluster::sim::{Faults, Scope};
 use grapevine_testkit::nodes::{cluster, round_trip};
 use grapevine_testkit::{checked_sim, ms, secs};
 

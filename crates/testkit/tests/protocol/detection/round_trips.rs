@@ -1,7 +1,7 @@
 //! Failure detection follows the round trip of the network, and forgets delays that have ended.
 
-use grapevine::internals::{Engine, Faults};
-use grapevine::sim::{Link, Scope};
+use grapevine_cluster::internals::{Engine, Faults};
+use grapevine_cluster::sim::{Link, Scope};
 use grapevine_testkit::nodes::{addr, at, cluster, live_peers, member, start_all};
 use grapevine_testkit::unchecked_sim;
 use grapevine_testkit::world::{Verdict, World, check, distant, lan, on, secs};

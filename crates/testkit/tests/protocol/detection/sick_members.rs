@@ -1,7 +1,7 @@
 //! Members that are slow or have a bad network. They must cause no wrong failures.
 
-use grapevine::MemberState;
-use grapevine::internals::{Faults, Scope};
+use grapevine_cluster::MemberState;
+use grapevine_cluster::internals::{Faults, Scope};
 use grapevine_testkit::sized;
 use grapevine_testkit::world::{Verdict, World, check, lan, lossy, secs};
 

@@ -1,7 +1,7 @@
 //! Tests of the time between a report and a failure, of isolation, and of members that were away.
 
-use grapevine::internals::{Message, Record};
-use grapevine::{Config, DetectorConfig, Event, EventKind, MemberState, PeerAddr};
+use grapevine_cluster::internals::{Message, Record};
+use grapevine_cluster::{Config, DetectorConfig, Event, EventKind, MemberState, PeerAddr};
 use grapevine_testkit::forge::Forger;
 use grapevine_testkit::{Net, config, ms, secs, with};
 

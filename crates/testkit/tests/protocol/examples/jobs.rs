@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use example::{Jobs, TICK, VOTE_TTL, WAIT, Worker};
-use grapevine::sim::{Faults, Sim};
-use grapevine::{Node, PeerAddr};
+use grapevine_cluster::sim::{Faults, Sim};
+use grapevine_cluster::{Node, PeerAddr};
 use grapevine_testkit::nodes::{addr, at};
 use grapevine_testkit::{ms, secs, seeded_rng, sized, unchecked_sim};
 

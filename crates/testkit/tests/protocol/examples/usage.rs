@@ -8,8 +8,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use example::{TICK, Usage};
-use grapevine::sim::Sim;
-use grapevine::{Node, SharedKeys};
+use grapevine_cluster::sim::Sim;
+use grapevine_cluster::{Node, SharedKeys};
 use grapevine_testkit::nodes::at;
 use grapevine_testkit::{ms, secs, seeded_rng, sized, unchecked_sim};
 

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use grapevine::internals::START_MS;
-use grapevine::{Config, Error, Event, MemberState, Node, PeerAddr, Refusal};
+use grapevine_cluster::internals::START_MS;
+use grapevine_cluster::{Config, Error, Event, MemberState, Node, PeerAddr, Refusal};
 use grapevine_testkit::forge::{Forger, peer, record};
 use grapevine_testkit::{Net, config, secs, unchecked_engine, with};
 

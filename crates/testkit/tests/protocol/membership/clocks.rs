@@ -1,7 +1,7 @@
 //! Members whose wall clock is wrong.
 
-use grapevine::internals::START_MS;
-use grapevine::{Config, MemberState};
+use grapevine_cluster::internals::START_MS;
+use grapevine_cluster::{Config, MemberState};
 use grapevine_testkit::forge::peer;
 use grapevine_testkit::{Net, config, secs, with};
 
@@ -35,8 +35,8 @@ fn node_with_a_wrong_clock_can_join() {
 #[test]
 fn generations_differ_if_the_clock_was_never_set() {
     let generation = |unix_ms, seed| {
-        let start = grapevine::internals::Instant::ZERO;
-        grapevine::internals::Core::new(config(), peer("10.0.0.1:9"), start, unix_ms, seed)
+        let start = grapevine_cluster::internals::Instant::ZERO;
+        grapevine_cluster::internals::Core::new(config(), peer("10.0.0.1:9"), start, unix_ms, seed)
             .unwrap()
             .generation()
     };

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use grapevine::sim::{Faults, Link, Sim};
-use grapevine::{
+use grapevine_cluster::sim::{Faults, Link, Sim};
+use grapevine_cluster::{
     Builder, Error, Event, EventFilter, EventKind, Health, MemberFilter, MemberState, Node,
     PeerAddr, Update, Value,
 };
@@ -39,7 +39,7 @@ fn at(peer: PeerAddr) -> Builder {
     Node::builder().bind(peer.socket_addr())
 }
 
-fn count(events: &grapevine::Subscription, kind: EventKind) -> usize {
+fn count(events: &grapevine_cluster::Subscription, kind: EventKind) -> usize {
     std::iter::from_fn(|| events.try_recv().ok()).filter(|event| event.kind() == kind).count()
 }
 

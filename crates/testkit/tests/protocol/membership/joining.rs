@@ -1,8 +1,8 @@
 //! Finding the cluster: seeds that restart or are gone, unreliable DNS, and remembered peers.
 
-use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::sim::{DnsFaults, Sim};
-use grapevine::{Health, Limits, MemberFilter, Node};
+use grapevine_cluster::keyring::{Keyring, SecretKey};
+use grapevine_cluster::sim::{DnsFaults, Sim};
+use grapevine_cluster::{Health, Limits, MemberFilter, Node};
 use grapevine_testkit::nodes::live_peers;
 use grapevine_testkit::nodes::*;
 use grapevine_testkit::{checked_sim, ms, secs};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::internals::Message;
-use grapevine::{Event, MemberState, PeerAddr};
+use grapevine_cluster::internals::Message;
+use grapevine_cluster::{Event, MemberState, PeerAddr};
 use grapevine_testkit::{Net, config, ms, secs};
 
 /// A node that leaves ignores heartbeats. It must not report the missing ones as failures.

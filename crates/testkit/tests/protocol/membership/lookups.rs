@@ -4,8 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-use grapevine::sim::{DnsFaults, Sim};
-use grapevine::{Builder, Node, SharedKeys};
+use grapevine_cluster::sim::{DnsFaults, Sim};
+use grapevine_cluster::{Builder, Node, SharedKeys};
 use grapevine_testkit::nodes::{MINUTE, addr, at, each_seed, is_whole, live_peers, start_all};
 use grapevine_testkit::{checked_sim, ms, secs};
 

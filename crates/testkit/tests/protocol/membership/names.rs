@@ -1,7 +1,9 @@
 //! The story that events and watches tell about each name.
 
-use grapevine::sim::Sim;
-use grapevine::{Change, Event, EventFilter, EventKind, MemberFilter, MemberState, Node, Watch};
+use grapevine_cluster::sim::Sim;
+use grapevine_cluster::{
+    Change, Event, EventFilter, EventKind, MemberFilter, MemberState, Node, Watch,
+};
 use grapevine_testkit::nodes::*;
 use grapevine_testkit::{checked_sim, ms, secs};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use grapevine::sim::Sim;
-use grapevine::{MemberFilter, Node, PeerAddr};
+use grapevine_cluster::sim::Sim;
+use grapevine_cluster::{MemberFilter, Node, PeerAddr};
 use grapevine_testkit::nodes::{member, start_all};
 use grapevine_testkit::{checked_sim, secs};
 

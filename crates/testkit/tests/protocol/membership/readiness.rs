@@ -1,7 +1,7 @@
 //! The `Ready` event, and members that were joined by hand.
 
-use grapevine::sim::Sim;
-use grapevine::{Event, EventFilter, EventKind, Node};
+use grapevine_cluster::sim::Sim;
+use grapevine_cluster::{Event, EventFilter, EventKind, Node};
 use grapevine_testkit::nodes::{addr, at, cluster, each_seed, live_peers, start_all};
 use grapevine_testkit::{checked_sim, secs};
 

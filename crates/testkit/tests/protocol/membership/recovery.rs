@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::internals::START_MS;
-use grapevine::{Config, Event, MemberState, PeerAddr};
+use grapevine_cluster::internals::START_MS;
+use grapevine_cluster::{Config, Event, MemberState, PeerAddr};
 use grapevine_testkit::forge::{Forger, delta, peer, record};
 use grapevine_testkit::{Net, config, ms, secs, sized, unchecked_engine, with};
 

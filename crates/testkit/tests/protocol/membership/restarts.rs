@@ -1,6 +1,6 @@
 //! Tests of members that leave or fail, and return.
 
-use grapevine::{Config, Event, PeerAddr, Value};
+use grapevine_cluster::{Config, Event, PeerAddr, Value};
 use grapevine_testkit::forge::{Forger, record};
 use grapevine_testkit::{Net, config, ms, secs, sized, with};
 
@@ -128,7 +128,7 @@ fn peer_that_is_not_alive_is_contacted_with_a_token() {
     net.act(nodes[1], |node, now, out| node.join(now, nodes[0].socket_addr(), out)).unwrap();
     let (_, _, datagram) = net.tapped().remove(0);
     let opened = grapevine_testkit::keyed::opened(&datagram, "grapevine");
-    assert!(grapevine::internals::Message::decode(&opened).unwrap().0.token.is_some());
+    assert!(grapevine_cluster::internals::Message::decode(&opened).unwrap().0.token.is_some());
 }
 
 /// The copies contain entries of both runs. They must not make the node take a further generation.

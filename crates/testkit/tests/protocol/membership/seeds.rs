@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use grapevine::internals::{Core, Engine, Instant, Intruder, Outbox, Output, START_MS};
-use grapevine::sim::{DnsFaults, Link};
-use grapevine::{Config, MemberState, PeerAddr, Refusal};
+use grapevine_cluster::internals::{Core, Engine, Instant, Intruder, Outbox, Output, START_MS};
+use grapevine_cluster::sim::{DnsFaults, Link};
+use grapevine_cluster::{Config, MemberState, PeerAddr, Refusal};
 use grapevine_testkit::nodes::{addr, at, cluster, is_whole, round_trip, start_all};
 use grapevine_testkit::{Net, checked_sim, config, ms, secs, unchecked_sim, with};
 use log::Level;

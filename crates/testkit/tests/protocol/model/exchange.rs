@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{Content, Delta, DeltaEntry, Entry, Instant, Progress};
-use grapevine::{Key, Value};
+use grapevine_cluster::internals::{Content, Delta, DeltaEntry, Entry, Instant, Progress};
+use grapevine_cluster::{Key, Value};
 
 use crate::model::holder::Holder;
 use crate::model::owner::Owner;

@@ -7,7 +7,7 @@
 use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 
-use grapevine::internals::Progress;
+use grapevine_cluster::internals::Progress;
 
 use crate::model::exchange::{Answer, Fetched, Room};
 use crate::model::holder::Holder;

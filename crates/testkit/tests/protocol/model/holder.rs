@@ -1,7 +1,9 @@
 //! A holder of a copy. It runs the shipped functions, and checks their effects at every step.
 
-use grapevine::internals::{Change, Content, Delta, Entry, Instant, Map, Progress, Replica};
-use grapevine::{Limits, Value};
+use grapevine_cluster::internals::{
+    Change, Content, Delta, Entry, Instant, Map, Progress, Replica,
+};
+use grapevine_cluster::{Limits, Value};
 use grapevine_testkit::with;
 
 use crate::model::exchange::{Answer, Fetched};

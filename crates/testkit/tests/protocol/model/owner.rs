@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{Change, Instant, OwnMap};
-use grapevine::{Key, Value};
+use grapevine_cluster::internals::{Change, Instant, OwnMap};
+use grapevine_cluster::{Key, Value};
 
 use crate::model::rules::{Budget, KEYS, Rules, Scenario, TICK, Write};
 

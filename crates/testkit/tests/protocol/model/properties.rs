@@ -1,6 +1,6 @@
 //! Invariants between the owner and a holder.
 
-use grapevine::internals::{Content, Entry};
+use grapevine_cluster::internals::{Content, Entry};
 
 use crate::model::holder::Holder;
 use crate::model::owner::Owner;

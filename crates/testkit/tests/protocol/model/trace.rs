@@ -3,7 +3,7 @@
 use std::fmt;
 use std::fmt::{Display, Formatter, Write as _};
 
-use grapevine::internals::{Content, Delta, Instant, Map, Progress};
+use grapevine_cluster::internals::{Content, Delta, Instant, Map, Progress};
 
 use crate::model::exchange::{Answer, Fetched};
 use crate::model::explore::{Explorer, Payload, State, Step};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::Config;
-use grapevine::internals::Faults;
+use grapevine_cluster::Config;
+use grapevine_cluster::internals::Faults;
 use grapevine_testkit::torture::{FaultKind, Plan, Torture, shrink, torture};
 use grapevine_testkit::{checked_engine, shifted, sized};
 

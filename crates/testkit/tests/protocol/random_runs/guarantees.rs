@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use grapevine::internals::Statistics;
+use grapevine_cluster::internals::Statistics;
 use grapevine_testkit::torture::{Coverage, FaultKind, Plan, Torture, torture};
 use grapevine_testkit::{shifted, sized};
 

@@ -3,11 +3,11 @@
 use std::ops::Range;
 use std::time::{Duration, Instant as Clock};
 
-use grapevine::internals::{
+use grapevine_cluster::internals::{
     Core, Delta, DeltaMessage, Instant, Message, Output, Progress, Record, START_MS,
     generation_hash,
 };
-use grapevine::{Config, PeerAddr, Refusal};
+use grapevine_cluster::{Config, PeerAddr, Refusal};
 use grapevine_testkit::forge::{Forger, peer, whole};
 use grapevine_testkit::{forge, ms, with};
 

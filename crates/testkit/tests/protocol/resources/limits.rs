@@ -2,8 +2,10 @@
 
 use std::net::SocketAddr;
 
-use grapevine::internals::{Core, Message, Output, Record, START_MS, Status};
-use grapevine::{Config, Error, EventFilter, Limits, MemberState, PeerAddr, Refusal, Value};
+use grapevine_cluster::internals::{Core, Message, Output, Record, START_MS, Status};
+use grapevine_cluster::{
+    Config, Error, EventFilter, Limits, MemberState, PeerAddr, Refusal, Value,
+};
 use grapevine_testkit::forge::{Forger, peer, record};
 use grapevine_testkit::{Net, config, ms, secs, with};
 
@@ -256,7 +258,7 @@ fn subscribers_are_bounded() {
     let missed = sim.statistics().events_missed;
     assert_eq!(stalled.readable().try_recv(), Ok(()));
     assert!(
-        matches!(stalled.try_recv(), Ok(grapevine::Event::Missed { count, .. }) if count == missed)
+        matches!(stalled.try_recv(), Ok(grapevine_cluster::Event::Missed { count, .. }) if count == missed)
     );
     let snapshot = sim.snapshot(nodes[1]).unwrap();
     assert_eq!(snapshot.peers[&nodes[2]].entries.len(), 20);

@@ -1,7 +1,7 @@
 //! The heap that a node needs for its peers and their entries.
 
-use grapevine::internals::{Core, Instant, Members, Output, OwnMap, START_MS};
-use grapevine::{Config, Value};
+use grapevine_cluster::internals::{Core, Instant, Members, Output, OwnMap, START_MS};
+use grapevine_cluster::{Config, Value};
 use grapevine_testkit::forge::peer;
 use grapevine_testkit::{seeded_rng, with};
 

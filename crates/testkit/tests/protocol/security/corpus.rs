@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use grapevine::Value;
+use grapevine_cluster::Value;
 use grapevine_testkit::hostile::states::Scene;
 use grapevine_testkit::hostile::{envelope, files, input, log, values};
 

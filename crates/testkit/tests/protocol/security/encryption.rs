@@ -1,9 +1,9 @@
 //! Replaces keys, and turns encryption on and off, in a running cluster. No datagram may be refused
 //! in the meantime.
 
-use grapevine::internals::{Engine, Faults};
-use grapevine::keyring::{Encryption, Keyring, SecretKey};
-use grapevine::{Config, Event, PeerAddr, Refusal};
+use grapevine_cluster::internals::{Engine, Faults};
+use grapevine_cluster::keyring::{Encryption, Keyring, SecretKey};
+use grapevine_cluster::{Config, Event, PeerAddr, Refusal};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::keyed::ENCRYPTION_STEPS;
 use grapevine_testkit::{checked_engine, ms, secs, with};

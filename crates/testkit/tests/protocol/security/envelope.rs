@@ -42,8 +42,11 @@ fn two_keys_may_have_the_same_byte_in_the_envelope() {
     let ids: Vec<u8> = keyring
         .keys()
         .map(|key| {
-            grapevine::internals::Seal::new(&grapevine::keyring::Keyring::new(key.clone()), "x")
-                .key_id()
+            grapevine_cluster::internals::Seal::new(
+                &grapevine_cluster::keyring::Keyring::new(key.clone()),
+                "x",
+            )
+            .key_id()
         })
         .collect();
     assert_eq!(ids[0], ids[1], "the harness found such a pair");

@@ -2,8 +2,10 @@
 
 use std::net::SocketAddr;
 
-use grapevine::internals::{Delta, Digest, Progress, Record, START_MS, Status, generation_hash};
-use grapevine::{Config, Event, Limits, MemberState, PeerAddr, Refusal};
+use grapevine_cluster::internals::{
+    Delta, Digest, Progress, Record, START_MS, Status, generation_hash,
+};
+use grapevine_cluster::{Config, Event, Limits, MemberState, PeerAddr, Refusal};
 use grapevine_testkit::forge::{Forger, delta, entries_of, peer, raw, record, records, rumor_body};
 use grapevine_testkit::keyed::is_keyed;
 use grapevine_testkit::{Net, config, ms, secs, with};

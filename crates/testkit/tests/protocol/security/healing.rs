@@ -1,8 +1,8 @@
 //! Nodes believe forged data about third parties until the owners correct it. Then all nodes agree
 //! again.
 
-use grapevine::internals::{Engine, Message};
-use grapevine::{Config, PeerAddr};
+use grapevine_cluster::internals::{Engine, Message};
+use grapevine_cluster::{Config, PeerAddr};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::hostile::states::Scene;
 use grapevine_testkit::hostile::subject::start_at;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use grapevine::Delivery;
-use grapevine::internals::{End, Message};
+use grapevine_cluster::Delivery;
+use grapevine_cluster::internals::{End, Message};
 use grapevine_testkit::hostile::input;
 use grapevine_testkit::hostile::mutation::Mutation;
 use grapevine_testkit::hostile::states::{STATES, Scene, State};

@@ -2,8 +2,8 @@
 
 use std::net::UdpSocket;
 
-use grapevine::internals::{Delta, DeltaMessage, Header, Message, generation_hash};
-use grapevine::{Builder, Event, EventFilter, MemberFilter, Node, Refusal};
+use grapevine_cluster::internals::{Delta, DeltaMessage, Header, Message, generation_hash};
+use grapevine_cluster::{Builder, Event, EventFilter, MemberFilter, Node, Refusal};
 use grapevine_testkit::forge::{Forger, digests, peer, record, whole};
 use grapevine_testkit::keyed::{config, is_keyed, opened, sealed};
 use grapevine_testkit::nodes::live_peers;

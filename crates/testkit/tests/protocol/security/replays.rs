@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use grapevine::internals::{Engine, Faults};
-use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::{Config, MemberState, PeerAddr};
+use grapevine_cluster::internals::{Engine, Faults};
+use grapevine_cluster::keyring::{Keyring, SecretKey};
+use grapevine_cluster::{Config, MemberState, PeerAddr};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::recorder::Recorder;
 use grapevine_testkit::{checked_engine, ms, secs, sized, with};
@@ -122,7 +122,10 @@ fn replay_to_any_node_changes_nothing() {
             );
         }
         let refused = sim.core(nodes[0]).unwrap().stats().refused;
-        assert!(refused.get(grapevine::Refusal::WrongReceiver) > sized(10, 500), "{refused:?}");
+        assert!(
+            refused.get(grapevine_cluster::Refusal::WrongReceiver) > sized(10, 500),
+            "{refused:?}"
+        );
     }
 }
 
@@ -267,7 +270,7 @@ fn constant_replays_do_not_disturb_a_cluster() {
         let failed = |at: &PeerAddr| {
             sim.events(*at)
                 .iter()
-                .any(|(_, event)| matches!(event, grapevine::Event::PeerFailed { .. }))
+                .any(|(_, event)| matches!(event, grapevine_cluster::Event::PeerFailed { .. }))
         };
         assert!(!nodes.iter().any(failed));
         assert!(sim.disagreement().is_none(), "{:?}", sim.disagreement());

@@ -1,7 +1,7 @@
 //! The traffic, time and memory that shared keys and topics take. `--nocapture` shows the figures.
 
-use grapevine::internals::{KEPT_DELETIONS, KEPT_EXPIRIES};
-use grapevine::{Delivery, SetOptions, Subscription, Topic};
+use grapevine_cluster::internals::{KEPT_DELETIONS, KEPT_EXPIRIES};
+use grapevine_cluster::{Delivery, SetOptions, Subscription, Topic};
 use grapevine_testkit::nodes::round_trip;
 use grapevine_testkit::{ms, unchecked_sim};
 

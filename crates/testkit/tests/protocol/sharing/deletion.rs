@@ -1,7 +1,7 @@
 //! Deleted and expired shared keys stay gone.
 
-use grapevine::SetOptions;
-use grapevine::internals::{KEPT_DELETIONS, KEPT_EXPIRIES, MAX_RANKED};
+use grapevine_cluster::SetOptions;
+use grapevine_cluster::internals::{KEPT_DELETIONS, KEPT_EXPIRIES, MAX_RANKED};
 use grapevine_testkit::{ms, unchecked_sim};
 
 use super::*;
@@ -157,7 +157,7 @@ fn write_and_remove_keys(sim: &Sim, members: &[Member]) {
 
 /// Starts three members whose shared values may take 25 keys.
 fn small_cluster(sim: &Sim) -> Vec<Member> {
-    let mut limits = grapevine::Limits::default();
+    let mut limits = grapevine_cluster::Limits::default();
     limits.keys = 100;
     let nodes = start_all(sim, 3, |number| builder(number).limits(limits));
     let members = nodes.into_iter().map(Member::new).collect();

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use grapevine::internals::{KEPT_DELETIONS, START_MS};
-use grapevine::keyring::{Encryption, Keyring, SecretKey};
-use grapevine::sim::{DiskFaults, Sim};
-use grapevine::{Builder, Error, SetOptions, SharedWrite};
+use grapevine_cluster::internals::{KEPT_DELETIONS, START_MS};
+use grapevine_cluster::keyring::{Encryption, Keyring, SecretKey};
+use grapevine_cluster::sim::{DiskFaults, Sim};
+use grapevine_cluster::{Builder, Error, SetOptions, SharedWrite};
 use grapevine_testkit::nodes::{addr, at, start_all};
 use grapevine_testkit::{ms, secs, sized, unchecked_sim};
 

@@ -1,7 +1,7 @@
 //! A leave without an explicit timeout lasts as long as peers are fetching the node's data.
 
-use grapevine::sim::{Faults, Link};
-use grapevine::{Delivery, Error, Topic};
+use grapevine_cluster::sim::{Faults, Link};
+use grapevine_cluster::{Delivery, Error, Topic};
 use grapevine_testkit::{busy, ms, sized, unchecked_sim};
 
 use super::*;

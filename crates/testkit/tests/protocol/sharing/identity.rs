@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use grapevine::{DetectorConfig, Health, MemberFilter};
+use grapevine_cluster::{DetectorConfig, Health, MemberFilter};
 use grapevine_testkit::{ms, with};
 
 use super::disk::{confirm, cut_power, host};

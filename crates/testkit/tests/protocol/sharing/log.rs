@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine::SetOptions;
-use grapevine::internals::KEPT_EXPIRIES;
-use grapevine::sim::{DiskFaults, Sim};
+use grapevine_cluster::SetOptions;
+use grapevine_cluster::internals::KEPT_EXPIRIES;
+use grapevine_cluster::sim::{DiskFaults, Sim};
 use grapevine_testkit::{ms, secs, seeded_rng, sized, unchecked_sim};
 
 use super::disk::{alone, confirm, host};

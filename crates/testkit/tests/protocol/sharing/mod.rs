@@ -21,9 +21,9 @@ mod topics;
 
 use std::time::Duration;
 
-use grapevine::internals::with_core;
-use grapevine::sim::Sim;
-use grapevine::{
+use grapevine_cluster::internals::with_core;
+use grapevine_cluster::sim::Sim;
+use grapevine_cluster::{
     Builder, Change, Node, PeerAddr, SharedEntry, SharedKeys, SharedWrite, Value, Watch,
 };
 use grapevine_testkit::nodes::{addr, at, each_seed, start_all};
@@ -86,7 +86,10 @@ fn import(writer: &Member, keys: usize, bytes: usize) -> SharedWrite {
 fn set_and_delete(writer: &Member, prefix: &str, keys: usize, ttl: Option<Duration>) {
     for number in 0..keys {
         let key = format!("{prefix}/{number}");
-        writer.shared.set_with(&key, "value", grapevine::SetOptions::new().ttl(ttl)).unwrap();
+        writer
+            .shared
+            .set_with(&key, "value", grapevine_cluster::SetOptions::new().ttl(ttl))
+            .unwrap();
         writer.shared.delete(&key).unwrap();
     }
 }

@@ -1,7 +1,7 @@
 //! Which write to a shared key wins, and what readers see of it.
 
-use grapevine::sim::Faults;
-use grapevine::{Error, Limits};
+use grapevine_cluster::sim::Faults;
+use grapevine_cluster::{Error, Limits};
 use grapevine_testkit::ms;
 
 use super::*;
@@ -272,7 +272,7 @@ fn import_beyond_a_limit_changes_nothing() {
 #[test]
 fn longest_keys_and_names_get_through_the_smallest_datagrams_despite_loss() {
     each_seed(|sim| {
-        let mut config = grapevine::Config::default();
+        let mut config = grapevine_cluster::Config::default();
         config.max_datagram = 576;
         let start = |number: u8| {
             let builder = Builder::from(config.clone())

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use grapevine::internals::{
+use grapevine_cluster::internals::{
     DeltaMessage, End, Fragment, Heartbeat, Instant, Intruder, Message, Outbox, Status,
     generation_hash,
 };

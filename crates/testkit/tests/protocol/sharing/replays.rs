@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use grapevine::internals::{KEPT_DELETIONS, KEPT_EXPIRIES, Message, Status};
-use grapevine::{EventFilter, Limits, SetOptions, Topic};
+use grapevine_cluster::internals::{KEPT_DELETIONS, KEPT_EXPIRIES, Message, Status};
+use grapevine_cluster::{EventFilter, Limits, SetOptions, Topic};
 use grapevine_testkit::forge::records;
 use grapevine_testkit::nodes::{is_whole, live_peers};
 use grapevine_testkit::recorder::replay;

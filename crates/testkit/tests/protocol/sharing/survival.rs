@@ -1,7 +1,7 @@
 //! Shared keys outlive the members that wrote them.
 
-use grapevine::sim::{Faults, Link};
-use grapevine::{Error, Topic};
+use grapevine_cluster::sim::{Faults, Link};
+use grapevine_cluster::{Error, Topic};
 use grapevine_testkit::ms;
 
 use super::*;
@@ -339,7 +339,7 @@ fn restarts_during_a_join_do_not_make_it_end_without_some_keys() {
 #[test]
 fn member_with_low_limits_holds_all_shared_keys_and_keeps_its_own_room() {
     let sim = &checked_sim(1);
-    let mut limits = grapevine::Limits::default();
+    let mut limits = grapevine_cluster::Limits::default();
     limits.keys = 10;
     limits.value_bytes = 200;
     let small = Member::join(sim, builder(0).limits(limits));
@@ -355,7 +355,7 @@ fn member_without_memory_for_the_shared_keys_says_so_and_confirms_nothing() {
     let sim = &checked_sim(1);
     let writer = Member::join(sim, builder(0));
     let write = import(&writer, 3, 60_000);
-    let mut limits = grapevine::Limits::default();
+    let mut limits = grapevine_cluster::Limits::default();
     limits.total_bytes = 150_000;
     let small = Member::start(sim, builder(1).limits(limits));
     let error = small.node.wait_joined(TIMEOUT).unwrap_err().to_string();

@@ -1,7 +1,7 @@
 //! Messages arrive once and in order, or the subscriber is told that it may have missed some.
 
-use grapevine::sim::{Faults, Link, Scope};
-use grapevine::{Config, Delivery, Error, Limits, Subscription, Topic};
+use grapevine_cluster::sim::{Faults, Link, Scope};
+use grapevine_cluster::{Config, Delivery, Error, Limits, Subscription, Topic};
 use grapevine_testkit::{ms, sized, unchecked_sim, with};
 
 use super::*;

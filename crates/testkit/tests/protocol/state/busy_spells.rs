@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::Node;
-use grapevine::sim::{Faults, Link, Sim};
+use grapevine_cluster::Node;
+use grapevine_cluster::sim::{Faults, Link, Sim};
 use grapevine_testkit::nodes::{cluster, round_trip};
 use grapevine_testkit::{ms, secs, unchecked_sim};
 

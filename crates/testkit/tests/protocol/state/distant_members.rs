@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::sim::Scope;
-use grapevine::{Node, SharedKeys};
+use grapevine_cluster::sim::Scope;
+use grapevine_cluster::{Node, SharedKeys};
 use grapevine_testkit::nodes::{cluster, is_whole, member, round_trip};
 use grapevine_testkit::{checked_sim, ms, secs, seeded_rng, sized, unchecked_sim};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use grapevine::internals::{Change, Digest, Instant, OwnMap, Progress, START_MS};
-use grapevine::{Config, Event, Key, PeerAddr, Value};
+use grapevine_cluster::internals::{Change, Digest, Instant, OwnMap, Progress, START_MS};
+use grapevine_cluster::{Config, Event, Key, PeerAddr, Value};
 use grapevine_testkit::forge::{Forger, delta, digests, entries_of, peer, record, records};
 use grapevine_testkit::{Net, config, ms, secs, with};
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! Setting and deleting keys, and deltas that arrive out of order.
 
-use grapevine::internals::{Delta, START_MS};
-use grapevine::{Config, Event, Value};
+use grapevine_cluster::internals::{Delta, START_MS};
+use grapevine_cluster::{Config, Event, Value};
 use grapevine_testkit::forge::{Forger, delta, digests, peer, record, records};
 use grapevine_testkit::{Net, checked_engine, config, secs, with};
 
@@ -27,7 +27,7 @@ fn every_key_can_be_set_and_deleted() {
             let kinds: Vec<_> = net.events_of_key(*at, name).map(Event::kind).collect();
             assert_eq!(
                 kinds,
-                [grapevine::EventKind::Update, grapevine::EventKind::Delete],
+                [grapevine_cluster::EventKind::Update, grapevine_cluster::EventKind::Delete],
                 "{name:?} at {at}"
             );
         }
@@ -143,8 +143,8 @@ fn copies_with_gaps_have_nothing_to_exchange() {
 fn reserved_keys_cannot_be_set_or_deleted() {
     let mut sim = checked_engine(1);
     let node = sim.start(Config::default()).unwrap();
-    fn is_reserved<T: std::fmt::Debug>(result: Result<T, grapevine::Error>) {
-        assert!(matches!(result, Err(grapevine::Error::ReservedKey { .. })), "{result:?}");
+    fn is_reserved<T: std::fmt::Debug>(result: Result<T, grapevine_cluster::Error>) {
+        assert!(matches!(result, Err(grapevine_cluster::Error::ReservedKey { .. })), "{result:?}");
     }
     is_reserved(sim.set(node, "grapevine/service", "x"));
     is_reserved(sim.set_with_ttl(node, "grapevine/service", "x", secs(1)));

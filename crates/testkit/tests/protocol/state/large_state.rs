@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{Engine, Faults, Scope};
-use grapevine::{Config, Error, Limits, PeerAddr, Stats, Value};
+use grapevine_cluster::internals::{Engine, Faults, Scope};
+use grapevine_cluster::{Config, Error, Limits, PeerAddr, Stats, Value};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::{ms, secs, unchecked_engine, with};
 

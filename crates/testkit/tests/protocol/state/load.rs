@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{Engine, Faults, Message, Scope};
-use grapevine::{Config, Error, Event, Limits, MemberState, PeerAddr, Value};
+use grapevine_cluster::internals::{Engine, Faults, Message, Scope};
+use grapevine_cluster::{Config, Error, Event, Limits, MemberState, PeerAddr, Value};
 use grapevine_testkit::{ms, secs, sized, unchecked_engine, with};
 
 /// A settled cluster with this one-way delay. The invariant checker would take too long here.
@@ -71,7 +71,7 @@ fn each_change_arrives_twice_in_few_datagrams_and_soon() {
     nodes.iter().for_each(|at| drop(sim.take_events(*at)));
     let (bytes, datagrams) = traffic(&mut sim, |sim| write(sim, &nodes, 8, secs(1), 3));
     assert!(bytes < 9_200 && datagrams < 45, "{bytes} bytes in {datagrams} datagrams");
-    let delay = |(at, event): &(grapevine::internals::Instant, Event)| match event {
+    let delay = |(at, event): &(grapevine_cluster::internals::Instant, Event)| match event {
         Event::Update { value, .. } => {
             at.as_micros() / 1_000 - value.decode::<String>().unwrap().parse::<u64>().unwrap()
         }

@@ -1,6 +1,6 @@
 //! Members that have missed the same change agree with each other, which proves nothing.
 
-use grapevine::{DetectorConfig, Node, Topic};
+use grapevine_cluster::{DetectorConfig, Node, Topic};
 use grapevine_testkit::nodes::{addr, at, start_all};
 use grapevine_testkit::{ms, secs, sized, unchecked_sim, with};
 

@@ -1,7 +1,7 @@
 //! What an operator sees of the paths to other members.
 
-use grapevine::sim::Link;
-use grapevine::{MemberFilter, Node, PathStats};
+use grapevine_cluster::sim::Link;
+use grapevine_cluster::{MemberFilter, Node, PathStats};
 use grapevine_testkit::nodes::{MINUTE, addr, cluster};
 use grapevine_testkit::{ms, secs, unchecked_sim};
 

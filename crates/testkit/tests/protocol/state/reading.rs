@@ -1,7 +1,7 @@
 //! The values that members read: large ones, those with a TTL, and any value under random faults.
 
-use grapevine::internals::{Engine, Faults};
-use grapevine::{Config, PeerAddr};
+use grapevine_cluster::internals::{Engine, Faults};
+use grapevine_cluster::{Config, PeerAddr};
 use grapevine_testkit::checker::Checks;
 use grapevine_testkit::sized;
 use grapevine_testkit::world::{Verdict, World, check, distant, lan, on, secs, shown};

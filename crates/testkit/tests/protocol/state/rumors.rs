@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use grapevine::internals::Faults;
-use grapevine::{Config, PeerAddr};
+use grapevine_cluster::internals::Faults;
+use grapevine_cluster::{Config, PeerAddr};
 use grapevine_testkit::{Net, config, ms, secs, sized, with};
 
 /// Sets a key `count` times, and returns the sorted times until all members have the new value.

@@ -1,7 +1,7 @@
 //! Which members and entries each kind of read returns.
 
-use grapevine::sim::Sim;
-use grapevine::{MemberFilter, MemberState, Node, Value};
+use grapevine_cluster::sim::Sim;
+use grapevine_cluster::{MemberFilter, MemberState, Node, Value};
 use grapevine_testkit::nodes::{member, start_all};
 use grapevine_testkit::{checked_sim, secs};
 

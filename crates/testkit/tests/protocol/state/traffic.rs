@@ -1,7 +1,7 @@
 //! Clusters in which all members write.
 
-use grapevine::internals::Engine;
-use grapevine::{Config, PeerAddr};
+use grapevine_cluster::internals::Engine;
+use grapevine_cluster::{Config, PeerAddr};
 use grapevine_testkit::world::{Verdict, check, secs};
 use grapevine_testkit::{sized, unchecked_engine};
 

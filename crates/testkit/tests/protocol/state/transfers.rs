@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{
+use grapevine_cluster::internals::{
     Change, Content, Delta, DeltaEntry, Digest, Faults, Instant, Packed, Packer, Progress, Replica,
     START_MS, Scope,
 };
-use grapevine::{Config, Event, Key, Limits, MemberState, PeerAddr, Value};
+use grapevine_cluster::{Config, Event, Key, Limits, MemberState, PeerAddr, Value};
 use grapevine_testkit::forge::{Forger, delta, record};
 use grapevine_testkit::{Net, config, ms, secs, with};
 

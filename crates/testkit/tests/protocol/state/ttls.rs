@@ -1,7 +1,7 @@
 //! Entries expire on time, whatever the clocks and the network do.
 
-use grapevine::internals::{Faults, Message};
-use grapevine::{Config, Event};
+use grapevine_cluster::internals::{Faults, Message};
+use grapevine_cluster::{Config, Event};
 use grapevine_testkit::forge::peer;
 use grapevine_testkit::{Net, config, ms, secs, with};
 
@@ -71,7 +71,11 @@ fn key_with_a_short_ttl_reaches_all_members() {
     net.run_for(secs(5));
     for at in &peers {
         let kinds: Vec<_> = net.events_of_key(*at, "brief").map(Event::kind).collect();
-        assert_eq!(kinds, [grapevine::EventKind::Update, grapevine::EventKind::Expire], "{at}");
+        assert_eq!(
+            kinds,
+            [grapevine_cluster::EventKind::Update, grapevine_cluster::EventKind::Expire],
+            "{at}"
+        );
     }
 }
 

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use grapevine::sim::{Faults, Link, Scope, Sim};
-use grapevine::{Node, SharedKeys, Topic};
+use grapevine_cluster::sim::{Faults, Link, Scope, Sim};
+use grapevine_cluster::{Node, SharedKeys, Topic};
 use grapevine_testkit::nodes::{MINUTE, addr, cluster, member, round_trip, start_all};
 use grapevine_testkit::{ms, secs, unchecked_sim};
 

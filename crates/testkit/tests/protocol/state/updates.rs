@@ -2,8 +2,8 @@
 
 use std::net::{Ipv6Addr, SocketAddr};
 
-use grapevine::sim::{Faults, Scope, Sim};
-use grapevine::{Builder, Config, Node, SetOptions, Update, Value};
+use grapevine_cluster::sim::{Faults, Scope, Sim};
+use grapevine_cluster::{Builder, Config, Node, SetOptions, Update, Value};
 use grapevine_testkit::checked_sim;
 use grapevine_testkit::world::{distant, secs};
 
@@ -33,7 +33,7 @@ fn update_is_whole_despite_loss_and_reordering() {
 
 #[test]
 fn update_is_whole_in_small_encrypted_datagrams() {
-    use grapevine::keyring::{Keyring, SecretKey};
+    use grapevine_cluster::keyring::{Keyring, SecretKey};
 
     let keyring = Keyring::new(SecretKey::from_bytes(&[7; 32]));
     updates_stay_whole([1_400, 576, 576], &Faults::NONE, |it| it.keyring(keyring.clone()));

@@ -1,7 +1,7 @@
 //! Members in several zones or regions. Member n runs at site n modulo the number of sites.
 
-use grapevine::internals::{Faults, Instant};
-use grapevine::{Config, Event, PeerAddr};
+use grapevine_cluster::internals::{Faults, Instant};
+use grapevine_cluster::{Config, Event, PeerAddr};
 use grapevine_testkit::sized;
 use grapevine_testkit::world::{World, check, distant, lossy, secs, shown};
 

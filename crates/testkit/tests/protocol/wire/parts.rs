@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use grapevine::internals::{
+use grapevine_cluster::internals::{
     Content, Delta, Entry, Instant, Query, RecordsMessage, Rumor, SharedRecord, Stamp, ValueId,
     WireContent, WireEntry, generation_hash, put_delta, put_entry, put_range, seed_hash,
 };
-use grapevine::{Config, Name, Node, Value};
+use grapevine_cluster::{Config, Name, Node, Value};
 use grapevine_testkit::forge::{delta, peer};
 use grapevine_testkit::{Net, checked_sim, with};
 

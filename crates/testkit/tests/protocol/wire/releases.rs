@@ -8,9 +8,9 @@ use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use grapevine::internals::{Header, Message, Seal};
-use grapevine::keyring::{Keyring, SecretKey};
-use grapevine::{Config, Event, PeerAddr, SetOptions, SharedKeys, Value};
+use grapevine_cluster::internals::{Header, Message, Seal};
+use grapevine_cluster::keyring::{Keyring, SecretKey};
+use grapevine_cluster::{Config, Event, PeerAddr, SetOptions, SharedKeys, Value};
 use grapevine_testkit::nodes::{addr, at};
 use grapevine_testkit::{Net, checked_sim, ms, secs, with};
 

@@ -2,8 +2,8 @@
 
 use std::net::{Ipv6Addr, SocketAddr};
 
-use grapevine::internals::{Digest, Progress, Record, START_MS};
-use grapevine::{Config, PeerAddr, Value};
+use grapevine_cluster::internals::{Digest, Progress, Record, START_MS};
+use grapevine_cluster::{Config, PeerAddr, Value};
 use grapevine_testkit::forge::{Forger, record};
 use grapevine_testkit::{Net, config, secs, with};
 use proptest::collection::vec;
@@ -59,7 +59,7 @@ proptest! {
         let generation = START_MS + later * 500;
         let mut net = three_times_net();
         let at = net.running()[0];
-        let receiver = grapevine::internals::generation_hash(at, net.core(at).generation());
+        let receiver = grapevine_cluster::internals::generation_hash(at, net.core(at).generation());
         let forger = Forger { receiver, ..Forger::new() };
         let mut records: Vec<Record> = net
             .running()

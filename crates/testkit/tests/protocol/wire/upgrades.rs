@@ -1,7 +1,7 @@
 //! A node understands the datagrams of later versions, as far as it knows their fields.
 
-use grapevine::Refusal;
-use grapevine::internals::{
+use grapevine_cluster::Refusal;
+use grapevine_cluster::internals::{
     Message, Record, Rumor, START_MS, SharedRecord, Software, Stamp, put_delta, put_shared,
 };
 use grapevine_testkit::forge::{Forger, delta, mend, record};
@@ -89,7 +89,7 @@ fn unknown_kinds_cause_neither_a_warning_nor_an_alert() {
     assert!(Refusal::UnknownKind.is_usual());
     let alerts = include_str!("../../../../../packaging/prometheus/alerts.yml");
     let exempt = alerts.lines().find(|line| line.contains("reason!~")).unwrap();
-    for (reason, _) in grapevine::Stats::default().refused.iter() {
+    for (reason, _) in grapevine_cluster::Stats::default().refused.iter() {
         assert_eq!(exempt.contains(reason.as_str()), reason.is_usual(), "{reason:?}");
     }
 }

@@ -6,7 +6,7 @@
 
 use std::process::ExitCode;
 
-use grapevine::{EventFilter, EventKind, MemberFilter, Node};
+use grapevine_cluster::{EventFilter, EventKind, MemberFilter, Node};
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);

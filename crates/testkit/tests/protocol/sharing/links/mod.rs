@@ -6,8 +6,8 @@ mod crowded;
 mod fast;
 mod joining;
 
-use grapevine::sim::{Faults, Link, Scope};
-use grapevine::{Config, Delivery, SetOptions, Subscription, Topic};
+use grapevine_cluster::sim::{Faults, Link, Scope};
+use grapevine_cluster::{Config, Delivery, SetOptions, Subscription, Topic};
 use grapevine_testkit::nodes::round_trip;
 use grapevine_testkit::{ms, unchecked_sim};
 
