@@ -122,12 +122,6 @@ function precedence(one, other) {
   return other.pairs.length - one.pairs.length
 }
 
-/** Whether no pattern could tell two messages apart by this key. */
-function matchAlike(one, other, key) {
-  const fields = [fieldOf(one, key), fieldOf(other, key)]
-  return fields[0] === fields[1] || fields.every((field) => typeof field === 'object')
-}
-
 function comparePairs(one, other) {
   if (one.key !== other.key) return compareTexts(one.key, other.key)
   if (one.isGlob !== other.isGlob) return one.isGlob ? 1 : -1
@@ -154,4 +148,4 @@ function expressionOf(token) {
   return token.at(-1).replace(/\W/, '\\$&')
 }
 
-module.exports = { Pattern, PatternIndex, matchAlike, precedence }
+module.exports = { Pattern, PatternIndex, precedence }

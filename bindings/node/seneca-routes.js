@@ -109,7 +109,7 @@ class Routes {
   /**
    * The remote pattern, possibly withdrawn, that gets a message after the `last` local prior. Also
    * returns the patterns that the call must `skip`. If it continues an incoming call, `route` is
-   * that call's.
+   * that call's, and a rewritten message `isBlocked` if its only priors depend on the call's data.
    */
   priorFor(last, msg, { isStrict, route }) {
     const known = [...this.#offeredIndex.matching(msg), ...this.#withdrawnIndex.matching(msg)]
@@ -126,7 +126,10 @@ class Routes {
     }
     const open = openTo(route, known)
     const prior = others.find((pattern) => open.includes(pattern) && isPrior(pattern))
-    if (!prior) return {}
+    if (!prior) {
+      const isRuledOut = (pattern) => route?.needsData(pattern) && isPrior(pattern)
+      return { isBlocked: own.length === 0 && others.some(isRuledOut) }
+    }
     this.#usedAsPrior.add(prior)
     const matching = [...own.map(({ pattern }) => pattern), ...others]
     return { prior, skip: matching.filter((pattern) => pattern.beats(prior)) }

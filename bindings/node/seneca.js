@@ -9,7 +9,7 @@ const { checkOptions, refused } = require('./errors')
 const { Link } = require('./link')
 const { findProgram, givenControl, runningControl } = require('./locate')
 const { Internals, clientBehind, isBuiltIn, isMarkedLocal } = require('./seneca-internals')
-const { Pattern, matchAlike } = require('./seneca-patterns')
+const { Pattern } = require('./seneca-patterns')
 const { Routes } = require('./seneca-routes')
 const { describeFailure, errorForSeneca, reviveEntities, setOf } = require('./seneca-values')
 const { checkSecurityOption, checkNoMore } = require('./settings')
@@ -41,6 +41,9 @@ const CHANGES = setOf(`
 const NOT_JOINED =
   "this member hasn't joined its cluster, so messages and priors go to the actions that it knows, " +
   "and may miss other members' actions; check `seeds` and the network"
+const BLOCKED_BY_DATA =
+  "a hook has rewritten a message, whose prior depends on a key that is also in its caller's " +
+  'data; send the new message with this.act() instead'
 // The incoming call of a Seneca delegate, which the delegates of its nested messages inherit.
 const INCOMING = Symbol('incoming')
 
@@ -428,15 +431,13 @@ class Member {
   }
 
   /** What restricts a message that continues an incoming call as a prior, if it does. */
-  #continuedRoute({ seneca, msg }) {
+  #continuedRoute({ seneca }) {
     const { sender, received, route } = seneca[INCOMING] ?? {}
     if (!sender || !this.#internals.isPriorChain(sender, seneca)) return undefined
-    // What a hook has written itself isn't data, be it one value or a whole new message.
-    const isNew = route.patternKeys?.length && !route.patternKeys.some((key) => key in msg)
-    const patternKeys = isNew ? undefined : route.patternKeys
-    const isData = (key) => patternKeys?.includes(key) === false && matchAlike(received, msg, key)
+    // Go by the key, because a value that a hook has changed may only have been cleaned up.
+    const isData = (key) => route.patternKeys?.includes(key) === false && key in received
     const needsData = ({ pairs }) => pairs.some(({ key }) => isData(key))
-    return { passed: route.passed, patternKeys, isData, needsData }
+    return { ...route, isData, needsData }
   }
 
   // Actions of other members
@@ -537,9 +538,9 @@ class Member {
     if (!client) return local
     const pin = new Pattern(client.raw)
     const { remote } = this.#routes.clientRouteFor(pin, msg)
-    if (this.#awaitsCluster || (!remote && this.#awaitsOffers)) return { ...local, msgcanon: {} }
+    const awaitsRemote = !remote && this.#awaitsOffers && local.pattern === client.pattern
     const staysWithin = !remote || pin.hasKeysOf(remote) || remote.hasKeysOf(pin)
-    return staysWithin ? local : { ...local, msgcanon: { ...remote.fields } }
+    return staysWithin && !awaitsRemote && !this.#awaitsCluster ? local : { ...local, msgcanon: {} }
   }
 
   get #awaitsCluster() {
@@ -600,7 +601,8 @@ class Member {
       const isMissing = () => expectsPrior && this.#awaitsOffers && !this.#closing && !find().prior
       const mustWait = () => this.#awaitsCluster || isMissing()
       if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: true })
-      const { prior, skip } = find()
+      const { prior, skip, isBlocked } = find()
+      if (isBlocked) throw refused('invalid_message', BLOCKED_BY_DATA)
       if (prior) await this.#forward(prior, message, { skip, route })
       else process.nextTick(reply, null, nothing)
     }

@@ -116,3 +116,14 @@ for (const isDeclared of [false, true]) {
     assert.deepEqual(await sneak(), expected)
   })
 }
+
+test("a local action under a client's pin is allowed by its own pattern only", async () => {
+  const server = await member({ pin: 'role:shop' }, { 'role:shop,get:price': () => ({ by: 'price' }) })
+  const { instance } = await member({ seeds: [server.addr], wait: 2 * TIMEOUT_MS })
+  instance.client({ type: 'grapevine', pin: 'role:shop,cmd:*' })
+  for (const cmd of ['order', 'reset']) instance.add({ role: 'shop', cmd }, (_, reply) => reply({ by: cmd }))
+  const ask = await gateway(instance, { 'role:shop,get:price': true, 'role:shop,cmd:order': true })
+  await act(instance, 'role:shop,get:price')
+  assert.equal(await ask({ role: 'shop', cmd: 'order' }), 'order')
+  assert.equal(await ask({ role: 'shop', cmd: 'reset', get: 'price' }), 'not-allowed')
+})

@@ -430,18 +430,24 @@ test("a caller's data neither keeps a nested call local nor restricts it", async
     assert.deepEqual(await caller.act('cmd:order', { sys: 'seneca', kind: 'book', via }), ['remote'])
 })
 
-test("a hook's own values select its prior, although the data has the same keys", async (t) => {
-  const shop = await member({ pin: 'role:shop' }, { 'role:shop': () => ['general'], 'role:shop,tier:free': () => ['free'] })
+test('data remains data if a hook cleans it up, and fails a rewrite that depends on it', async (t) => {
+  const shop = await member({ pin: 'role:shop' }, { 'role:shop': () => ['order'], 'role:shop,admin:reset': () => ['reset'] })
   const setUp = (instance) => {
     instance.add('role:shop,cmd:order', function (msg, reply) {
-      this.prior({ ...msg, tier: 'free' }, reply)
+      this.prior({ ...msg, admin: msg.admin.trim() }, reply)
     })
   }
   await declaring('role:shop', setUp, { pin: 'cmd:order', seeds: [shop.addr] })
+  const api = await member({ pin: 'api:order', seeds: [shop.addr] })
+  api.instance.add('api:order', function (_, reply) {
+    this.prior({ role: 'shop' }, reply)
+  })
   const caller = await Gossip.start({ seed: shop.addr })
   t.after(() => caller.close())
-  await until('both are known', async () => (await caller.services()).flatMap((it) => it.patterns).length === 3)
-  assert.deepEqual(await caller.act('role:shop,cmd:order', { tier: 'gold' }), ['free'])
+  await until('all are known', async () => (await caller.services()).flatMap((it) => it.patterns).length === 4)
+  assert.deepEqual(await caller.act('role:shop,cmd:order', { admin: 'reset ' }), ['order'])
+  assert.deepEqual(await caller.act('api:order', { size: 1 }), ['order'])
+  await fails(caller.act('api:order', { role: 'buyer' }), 'invalid_message')
 })
 
 test("a client leaves its member's general actions to later priors", async () => {
