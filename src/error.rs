@@ -17,7 +17,8 @@ use crate::member::Name;
 #[strum(serialize_all = "snake_case")]
 #[non_exhaustive]
 pub enum Error {
-    /// A setting is out of range, or contradicts another one. The node was not started.
+    /// A setting is out of range, or contradicts another one, or an address to contact is invalid.
+    /// Nothing was started or changed.
     #[error("invalid setting `{setting}`: {problem}")]
     #[non_exhaustive]
     Config {
@@ -36,11 +37,21 @@ pub enum Error {
         cause: io::Error,
     },
     /// An encryption key, key ID or keyring operation is invalid. The keyring is unchanged.
-    #[error("keyring: {0}")]
-    Keyring(String),
+    #[error("keyring: {problem}")]
+    #[non_exhaustive]
+    Keyring {
+        /// What is wrong and how to fix it.
+        problem: String,
+    },
     /// Switching to the proposed keyring would cut this node off from the listed members.
-    #[error("this step would cut off {0}; finish the previous rotation step on every member first")]
-    CutOff(String),
+    #[error(
+        "this step would cut off {members}; finish the previous rotation step on every member first"
+    )]
+    #[non_exhaustive]
+    CutOff {
+        /// The members, as text for a person.
+        members: String,
+    },
     /// A key file cannot be read or written, or its content is invalid. The file is unchanged.
     #[error("key file {}: {problem}", .path.display())]
     #[non_exhaustive]
@@ -78,12 +89,20 @@ pub enum Error {
     },
     /// A thread could not be started. If [`Builder::start`](crate::node::builder::Builder::start)
     /// returns this, the node was not started.
-    #[error("cannot start a thread: {0}")]
-    Thread(io::Error),
+    #[error("cannot start a thread: {cause}")]
+    #[non_exhaustive]
+    Thread {
+        /// The underlying operating system error.
+        cause: io::Error,
+    },
     /// A value cannot be encoded: its `Serialize` implementation failed, or not every language
     /// could read it back unchanged. The map is unchanged.
-    #[error("cannot encode the value: {0}")]
-    Encode(String),
+    #[error("cannot encode the value: {problem}")]
+    #[non_exhaustive]
+    Encode {
+        /// What is wrong and how to fix it.
+        problem: String,
+    },
     /// A value cannot be decoded as the requested type.
     #[error(
         "cannot decode the value{} ({found}) as {requested}: {problem}",
@@ -181,6 +200,20 @@ pub enum Error {
         /// What is wrong and how to fix it.
         problem: String,
     },
+    /// A pattern that was given to a running service is invalid. Its actions are unchanged.
+    #[error("invalid pattern: {problem}")]
+    #[non_exhaustive]
+    InvalidPattern {
+        /// What is wrong and how to fix it.
+        problem: String,
+    },
+    /// A service has no room for another action. Its actions are unchanged.
+    #[error("a service can have at most {limit} actions and offer as many patterns; use globs")]
+    #[non_exhaustive]
+    TooManyActions {
+        /// The limit.
+        limit: usize,
+    },
     /// The changes passed to [`Node::update`](crate::node::Node::update) are too large. The map is
     /// unchanged.
     #[error(
@@ -194,10 +227,13 @@ pub enum Error {
         /// The limit in bytes.
         limit: usize,
     },
-    /// [`Node::wait_joined`](crate::node::Node::wait_joined) timed out. The message says what
-    /// happened with each seed.
-    #[error("cannot join the cluster: {0}")]
-    NotJoined(String),
+    /// [`Node::wait_joined`](crate::node::Node::wait_joined) timed out.
+    #[error("cannot join the cluster: {problem}")]
+    #[non_exhaustive]
+    NotJoined {
+        /// What happened with each seed, and what is still missing.
+        problem: String,
+    },
     /// A message, or a write with
     /// [`unless_overloaded`](crate::node::SetOptions::unless_overloaded), was refused because
     /// earlier ones are still spreading. Nothing has changed.
@@ -211,8 +247,12 @@ pub enum Error {
         retry_after: Duration,
     },
     /// No known member has this name or address.
-    #[error("unknown peer {}{}", .0, name_advice(.0))]
-    UnknownPeer(Name),
+    #[error("unknown peer {}{}", .name, name_advice(.name))]
+    #[non_exhaustive]
+    UnknownPeer {
+        /// The name or address that was asked for.
+        name: Name,
+    },
     /// [`Node::ping`](crate::node::Node::ping) timed out.
     #[error(
         "{name} did not answer within {timeout:?}; it may be down or unreachable, or a datagram \
@@ -227,8 +267,12 @@ pub enum Error {
     },
     /// [`Node::forget`](crate::node::Node::forget) was called for a member that is alive, or for
     /// the node itself.
-    #[error("cannot forget {0}: it is alive; stop it and wait until it is reported as failed")]
-    StillAlive(Name),
+    #[error("cannot forget {name}: it is alive; stop it and wait until it is reported as failed")]
+    #[non_exhaustive]
+    StillAlive {
+        /// The member.
+        name: Name,
+    },
     /// The node is leaving, has left or was stopped, so the operation had no effect. You can still
     /// read its last known state.
     #[error("the node has stopped")]
@@ -236,10 +280,14 @@ pub enum Error {
     /// The node stopped because the named background thread panicked. Unless your logger or
     /// transport caused it, this is a bug in Grapevine.
     #[error(
-        "the node has stopped because its thread `{0}` panicked; unless your logger or transport \
+        "the node has stopped because its thread `{thread}` panicked; unless your logger or transport \
          caused it, please report this bug"
     )]
-    ThreadPanicked(&'static str),
+    #[non_exhaustive]
+    ThreadPanicked {
+        /// The name of the thread.
+        thread: &'static str,
+    },
     /// This process was forked while a node was running. The node's threads exist only in the
     /// parent, and the child can't start a new node. In the child, methods that have no way to
     /// return this error may block.
@@ -251,10 +299,14 @@ pub enum Error {
     /// The node has left and stopped, but too few peers acknowledged the leave within the given
     /// timeout. Some peers may report the node as failed.
     #[error(
-        "the node has stopped, but too few peers confirmed the leave within {0:?}, so some may \
+        "the node has stopped, but too few peers confirmed the leave within {timeout:?}, so some may \
          report it as failed; use a longer timeout"
     )]
-    LeaveUnconfirmed(Duration),
+    #[non_exhaustive]
+    LeaveUnconfirmed {
+        /// The time that the leave was given.
+        timeout: Duration,
+    },
 }
 
 impl Error {
@@ -263,16 +315,9 @@ impl Error {
         self.into()
     }
 
-    /// Creates an [`Error::Config`] in one of our other crates. Not public API.
-    #[doc(hidden)]
-    pub fn config(setting: &'static str, problem: String) -> Error {
-        Error::Config { setting, problem }
-    }
-
-    /// Creates an [`Error::Bind`] in one of our other crates. Not public API.
-    #[doc(hidden)]
-    pub fn bind(addr: SocketAddr, cause: io::Error) -> Error {
-        Error::Bind { addr, cause }
+    /// Creates an [`Error::Encode`], for an implementation of [`IntoValue`](crate::IntoValue).
+    pub fn encode(problem: String) -> Error {
+        Error::Encode { problem }
     }
 
     /// Adds the key to an [`Error::Decode`].
@@ -281,6 +326,38 @@ impl Error {
             *key = Some(name.to_owned());
         }
         self
+    }
+}
+
+/// Constructors for our other crates. Not public API.
+#[doc(hidden)]
+impl Error {
+    pub fn config(setting: &'static str, problem: String) -> Error {
+        Error::Config { setting, problem }
+    }
+
+    pub fn bind(addr: SocketAddr, cause: io::Error) -> Error {
+        Error::Bind { addr, cause }
+    }
+
+    pub fn keyring(problem: String) -> Error {
+        Error::Keyring { problem }
+    }
+
+    pub fn thread(cause: io::Error) -> Error {
+        Error::Thread { cause }
+    }
+
+    pub fn unknown_peer(name: Name) -> Error {
+        Error::UnknownPeer { name }
+    }
+
+    pub fn invalid_pattern(problem: String) -> Error {
+        Error::InvalidPattern { problem }
+    }
+
+    pub fn too_many_actions(limit: usize) -> Error {
+        Error::TooManyActions { limit }
     }
 }
 
@@ -321,7 +398,7 @@ mod tests {
     fn error_chain_shows_a_cause_once() {
         let cause = || io::Error::other("out of luck");
         let addr = SocketAddr::from(([127, 0, 0, 1], 1));
-        for error in [Error::Bind { addr, cause: cause() }, Error::Thread(cause())] {
+        for error in [Error::Bind { addr, cause: cause() }, Error::thread(cause())] {
             assert!(error.to_string().contains("out of luck"));
             assert!(error.source().is_none());
         }

@@ -1,10 +1,11 @@
 //! The events that a node reports to the application.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::Serialize;
-use strum::{EnumDiscriminants, IntoStaticStr, VariantArray};
+use strum::IntoStaticStr;
 
 use crate::member::{Name, PeerAddr, milliseconds, milliseconds_if_any};
 use crate::value::{Key, Value, is_listed};
@@ -16,15 +17,8 @@ use crate::value::{Key, Value, is_listed};
 ///
 /// When serialized, the `event` field holds the event's [name](EventKind::as_str), and durations
 /// become `ttl_ms` and `duration_ms` fields in whole milliseconds.
-#[derive(Clone, Debug, PartialEq, Serialize, EnumDiscriminants)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-#[strum_discriminants(
-    name(EventKind),
-    doc = "The kind of an [`Event`], for [`EventFilter::kinds`].",
-    derive(Hash, IntoStaticStr, VariantArray),
-    strum(serialize_all = "snake_case"),
-    non_exhaustive
-)]
 #[non_exhaustive]
 pub enum Event {
     /// A peer was discovered or has restarted. Its name isn't known yet.
@@ -227,10 +221,45 @@ pub enum Event {
     },
 }
 
-impl EventKind {
-    /// Every kind, in declaration order.
-    pub const ALL: &[EventKind] = EventKind::VARIANTS;
+/// strum could derive these, but its traits would then be part of our public API.
+macro_rules! event_kinds {
+    ($($kind:ident)*) => {
+        /// The kind of an [`Event`], for [`EventFilter::kinds`].
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, IntoStaticStr)]
+        #[strum(serialize_all = "snake_case")]
+        #[non_exhaustive]
+        pub enum EventKind {
+            $(#[doc = concat!("See [`Event::", stringify!($kind), "`].")] $kind),*
+        }
 
+        impl EventKind {
+            /// Every kind, in declaration order.
+            pub const ALL: &[EventKind] = &[$(EventKind::$kind),*];
+        }
+
+        impl Event {
+            /// Returns the kind of the event.
+            pub fn kind(&self) -> EventKind {
+                match self {
+                    $(Event::$kind { .. } => EventKind::$kind),*
+                }
+            }
+        }
+    };
+}
+
+event_kinds! {
+    NewPeer PeerAlive PeerFailed PeerLeft PeerForgotten Update Delete Expire AddressConflict
+    Isolated Reconnected Paused WrongCluster Missed Stopped NameConflict Ready ReportedFailed
+}
+
+impl fmt::Display for EventKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl EventKind {
     /// Returns the name in snake case, such as `peer_failed`.
     pub fn as_str(self) -> &'static str {
         self.into()
@@ -238,11 +267,6 @@ impl EventKind {
 }
 
 impl Event {
-    /// Returns the kind of the event.
-    pub fn kind(&self) -> EventKind {
-        self.into()
-    }
-
     /// Returns the member that the event is about, if any.
     pub fn peer(&self) -> Option<PeerAddr> {
         match self {

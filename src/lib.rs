@@ -213,13 +213,13 @@ pub use node::{
     Update, Watch, WeakNode,
 };
 #[cfg(feature = "encryption")]
-pub use node::{KeyFileWatch, KeyUsage, KeyringReader, Security};
+pub use node::{KeyringReader, Security};
 pub use runtime::pollable::Pollable;
 pub use runtime::subscription::Subscription;
 pub use runtime::transport;
 pub use shared::{SharedEntry, SharedKeys, SharedWrite};
 pub use stats::{Refusal, Refused, Stats};
-pub use topic::{Delivery, Message, Topic};
+pub use topic::{Delivery, Topic, TopicMessage};
 pub use value::{IntoValue, Key, Value};
 
 /// The types of the core, for the testkit, experiments and benchmarks. Any release may change

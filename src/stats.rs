@@ -3,12 +3,14 @@
 use std::fmt;
 
 use serde::{Serialize, Serializer};
-use strum::{IntoStaticStr, VariantArray};
+use strum::IntoStaticStr;
 
 /// Why a node ignored a received datagram, or a part of it.
 ///
 /// The reasons follow the wire protocol, so they may change in a minor release.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, IntoStaticStr, VariantArray)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, IntoStaticStr)]
+// Outside of tests, this would make strum part of our public API.
+#[cfg_attr(test, derive(strum::VariantArray))]
 #[strum(serialize_all = "snake_case")]
 #[non_exhaustive]
 pub enum Refusal {
@@ -67,7 +69,30 @@ pub enum Refusal {
 
 impl Refusal {
     /// All reasons, in the order of their counters.
-    pub(crate) const ALL: &[Refusal] = Refusal::VARIANTS;
+    pub(crate) const ALL: &[Refusal] = &[
+        Refusal::UnknownProtocol,
+        Refusal::Checksum,
+        Refusal::UnknownVersion,
+        Refusal::UnknownKey,
+        Refusal::AuthenticationFailed,
+        Refusal::Unencrypted,
+        Refusal::UnknownKind,
+        Refusal::Malformed,
+        Refusal::WrongCluster,
+        Refusal::WrongReceiver,
+        Refusal::FormerGeneration,
+        Refusal::Unsolicited,
+        Refusal::OwnMessage,
+        Refusal::BadAddress,
+        Refusal::OwnState,
+        Refusal::FarFuture,
+        Refusal::TooManyPeers,
+        Refusal::KeyTooLong,
+        Refusal::ValueTooLarge,
+        Refusal::MapFull,
+        Refusal::MemoryFull,
+        Refusal::UnvalidatedAddress,
+    ];
 
     /// Returns the name in snake case, such as `map_full`.
     ///
@@ -280,5 +305,10 @@ mod tests {
         for (i, (_, count)) in refused.iter().enumerate() {
             assert_eq!(count, i as u64 + 1);
         }
+    }
+
+    #[test]
+    fn every_refusal_has_a_counter() {
+        assert_eq!(Refusal::ALL, <Refusal as strum::VariantArray>::VARIANTS);
     }
 }

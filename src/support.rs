@@ -22,6 +22,9 @@ pub use crate::runtime::ownership::find_planted;
 // Wiping keys.
 #[cfg(feature = "encryption")]
 pub use crate::keyring::secret::overwrite_the_stack;
+// Changing a key file that a node follows.
+#[cfg(feature = "encryption")]
+pub use crate::node::KeyFileWatch;
 // Leaving.
 pub use crate::node::leaving::{DRAIN_TIME, Drain, log_lost_writes};
 pub use crate::node::plaintext::Listener;

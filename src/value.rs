@@ -79,13 +79,13 @@ impl Value {
     /// than 63 levels of lists and maps.
     pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Value, Error> {
         let mut bytes = Vec::new();
-        msgpack::write_named(&mut bytes, &ExactNumbers(value)).map_err(Error::Encode)?;
+        msgpack::write_named(&mut bytes, &ExactNumbers(value)).map_err(Error::encode)?;
         let mut reader = msgpack::Reader::new(&bytes);
         if is_bytes::<T>() && reader.list_len().is_some() {
             let content: Vec<u8> = std::iter::from_fn(|| reader.uint().ok()).collect();
             return Ok(Value::binary(&content));
         }
-        check_structure(&mut reader, 0).map_err(|problem| Error::Encode(problem.to_owned()))?;
+        check_structure(&mut reader, 0).map_err(|problem| Error::encode(problem.to_owned()))?;
         Ok(Value(bytes.into()))
     }
 

@@ -7,7 +7,9 @@
 pub(crate) mod file;
 pub(crate) mod secret;
 
-pub use file::{KeyFile, parse};
+pub use file::KeyFile;
+#[doc(hidden)]
+pub use file::parse;
 pub use secret::{KeyId, SecretKey};
 
 use crate::error::Error;
@@ -59,6 +61,16 @@ pub enum Encryption {
     Require,
 }
 
+/// How many live members use an encryption key, including this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+#[non_exhaustive]
+pub struct KeyUsage {
+    /// The number of members with this key in their keyring.
+    pub members: usize,
+    /// The number of members that encrypt with it.
+    pub encrypting: usize,
+}
+
 impl Encryption {
     /// All variants, in rollout order.
     pub(crate) const ALL: [Encryption; 3] =
@@ -85,8 +97,8 @@ impl std::str::FromStr for Encryption {
 
     fn from_str(text: &str) -> Result<Encryption, Error> {
         let found = Encryption::ALL.into_iter().find(|encryption| encryption.as_str() == text);
-        found.ok_or_else(|| {
-            Error::Keyring("unknown encryption mode; use accept, send or require".to_owned())
+        found.ok_or_else(|| Error::Keyring {
+            problem: "unknown encryption mode; use accept, send or require".to_owned(),
         })
     }
 }
@@ -140,7 +152,7 @@ impl Keyring {
         if self.keys().count() >= MAX_KEYS {
             let problem =
                 format!("it already has {MAX_KEYS} keys, the maximum; remove an unused one first");
-            return Err(Error::Keyring(problem));
+            return Err(Error::Keyring { problem });
         }
         self.others.push(key);
         Ok(true)
@@ -165,9 +177,11 @@ impl Keyring {
     /// Returns [`Error::Keyring`] if the key isn't in the keyring or is the primary key.
     pub fn remove(&mut self, id: KeyId) -> Result<(), Error> {
         if self.primary.id() == id {
-            return Err(Error::Keyring(format!(
-                "cannot remove {id}: it is the primary key; use another key first"
-            )));
+            return Err(Error::Keyring {
+                problem: format!(
+                    "cannot remove {id}: it is the primary key; use another key first"
+                ),
+            });
         }
         let place = self.place(id)?;
         self.others.remove(place);
@@ -178,7 +192,7 @@ impl Keyring {
     fn place(&self, id: KeyId) -> Result<usize, Error> {
         self.others.iter().position(|key| key.id() == id).ok_or_else(|| {
             let ids: Vec<String> = self.keys().map(SecretKey::to_string).collect();
-            Error::Keyring(format!("no key {id}; the keys are {}", ids.join(", ")))
+            Error::Keyring { problem: format!("no key {id}; the keys are {}", ids.join(", ")) }
         })
     }
 }
@@ -186,6 +200,7 @@ impl Keyring {
 /// How a node uses one of its encryption keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct SecretKeyInfo {
     /// The key's ID.
     pub id: KeyId,

@@ -144,7 +144,7 @@ impl FromStr for SecretKey {
                  expected 32 bytes in base64 ({TEXT_BYTES} characters), \
                  as printed by `grapevine keygen`"
             );
-            Error::Keyring(problem)
+            Error::Keyring { problem }
         };
         SecretKey::from_fill(|key| {
             let decoded = Base64::decode(text, key).map_err(|_| problem())?;
@@ -153,7 +153,7 @@ impl FromStr for SecretKey {
             }
             if decoded.ct_eq(&[0; KEY_BYTES]).into() {
                 let problem = "the key is all zeros; create one with `grapevine keygen`";
-                return Err(Error::Keyring(problem.to_owned()));
+                return Err(Error::Keyring { problem: problem.to_owned() });
             }
             Ok(())
         })
@@ -206,7 +206,7 @@ impl FromStr for KeyId {
         }
         // Don't quote the input, in case someone passed a key by mistake.
         let problem = "invalid key ID; expected eight hexadecimal digits, like 0a1b2c3d";
-        Err(Error::Keyring(problem.to_owned()))
+        Err(Error::Keyring { problem: problem.to_owned() })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Lets a `for` loop read a watch or a subscription.
 
 use crate::node::watch::{Change, Watch};
-use crate::runtime::subscription::{Published, Subscription};
+use crate::runtime::subscription::Subscription;
 
 /// A blocking iterator over a [`Watch`] or a [`Subscription`], which ends when the node stops.
 ///
@@ -40,5 +40,5 @@ macro_rules! iterate {
 
 iterate!([T] Watch<T> => Change<T>);
 iterate!([T] &Watch<T> => Change<T>);
-iterate!([E: Published] Subscription<E> => E);
-iterate!([E: Published] &Subscription<E> => E);
+iterate!([E] Subscription<E> => E);
+iterate!([E] &Subscription<E> => E);

@@ -86,7 +86,7 @@ impl Node {
         let id = self.write(|core, now, out| core.begin_join(now, seeds, out))?;
         let result = self.wait_for_join(Some(id), timeout, is_canceled);
         self.inner.backend.act(|core, _, _| core.end_join(id));
-        if let Err(error @ Error::NotJoined(_)) = &result {
+        if let Err(error @ Error::NotJoined { .. }) = &result {
             self.explain(|core, now, out| {
                 core.log(now, Symptom::NotJoined, out, format_args!("`join` has ended: {error}"));
             });

@@ -37,6 +37,7 @@ impl KeyFile {
     /// - [`Error::KeyFile`] if the initial [`KeyFile::load`] fails.
     /// - [`Error::Thread`] if the thread can't be spawned.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
+    #[doc(hidden)]
     pub fn watch(&self, node: &Node, interval: Duration) -> Result<KeyFileWatch, Error> {
         KeyFileWatch::start(self.clone(), node, interval)
     }
@@ -45,8 +46,8 @@ impl KeyFile {
 impl Builder {
     /// Enables encryption with the keys in a [key file](KeyFile).
     ///
-    /// The node checks the file every second and follows its changes, as described for
-    /// [`KeyFile::watch`], so you can rotate keys without a restart.
+    /// The node checks the file every second and follows its changes, so you can rotate keys without
+    /// a restart. If the file becomes invalid, the node keeps its current keys and logs a warning.
     #[must_use]
     pub fn key_file(self, path: impl Into<PathBuf>) -> Self {
         let file = absolute(KeyFile::new(path));
@@ -247,7 +248,7 @@ impl Watcher {
         let body = move || thread_watcher.follow(&thread_node, interval);
         let thread =
             thread::Builder::new().name("grapevine-keys".to_owned()).stack_size(STACK_BYTES);
-        Ok((watcher, process::spawn(thread, body).map_err(Error::Thread)?))
+        Ok((watcher, process::spawn(thread, body).map_err(Error::thread)?))
     }
 
     /// Checks the file once per `interval`, until the watch is dropped or the node stops.

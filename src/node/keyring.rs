@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::instant::Instant;
-use crate::keyring::{Encryption, KeyId, Keyring, SecretKey, SecretKeyInfo};
+use crate::keyring::{Encryption, KeyId, KeyUsage, Keyring, SecretKey, SecretKeyInfo};
 use crate::member::{Name, PeerAddr};
 use crate::node::Node;
 use crate::protocol::logging::log_at;
@@ -54,16 +54,6 @@ impl KeyIds {
         let takes_plain = self.encryption != Encryption::Require.as_str();
         sender.sends().map_or(takes_plain, |key| self.keys.contains(key))
     }
-}
-
-/// How many live members use an encryption key, including this node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct KeyUsage {
-    /// The number of members with this key in their keyring.
-    pub members: usize,
-    /// The number of members that encrypt with it.
-    pub encrypting: usize,
 }
 
 /// Publishes the IDs of this node's encryption keys.
@@ -156,8 +146,9 @@ impl SecretKey {
     /// # Errors
     /// Returns [`Error::Keyring`] if the operating system's random number generator fails.
     pub fn generate() -> Result<SecretKey, Error> {
-        SecretKey::from_fill(sync::random)
-            .map_err(|error| Error::Keyring(format!("cannot generate random bytes: {error}")))
+        SecretKey::from_fill(sync::random).map_err(|error| Error::Keyring {
+            problem: format!("cannot generate random bytes: {error}"),
+        })
     }
 }
 
@@ -184,7 +175,7 @@ impl Security<'_> {
     /// Replaces this node's keyring. Pass `None` to turn encryption off.
     ///
     /// This doesn't change the keyring on any other member. See [`Keyring`] for how to rotate keys
-    /// without downtime, and call [`Security::check_keyring`] first to confirm that a step is safe.
+    /// without downtime, and [`Security::key_usage`] for whether every member has finished a step.
     ///
     /// ```
     /// use grapevine_cluster::Node;
@@ -195,7 +186,7 @@ impl Security<'_> {
     ///
     /// keyring.add(SecretKey::generate()?)?;
     /// node.security().set_keyring(Some(keyring))?;
-    /// assert_eq!(node.security().secret_keys().len(), 2);
+    /// assert_eq!(node.security().keyring().unwrap().keys().count(), 2);
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
@@ -228,10 +219,11 @@ impl Security<'_> {
     ///
     /// # Errors
     /// Returns [`Error::CutOff`], listing the peers that would become unreachable.
+    #[doc(hidden)]
     pub fn check_keyring(&self, keyring: Option<&Keyring>) -> Result<(), Error> {
         let cut_off = |node: &Node| node.with_core(|core, now| cut_off(core, now, keyring));
         self.node.wait_until(SPREADING_TIME, |node| cut_off(node).is_none());
-        cut_off(self.node).map_or(Ok(()), |names| Err(Error::CutOff(names)))
+        cut_off(self.node).map_or(Ok(()), |names| Err(Error::CutOff { members: names }))
     }
 
     /// Returns the ID of every encryption key that a live member holds, and how many members use
@@ -257,6 +249,7 @@ impl Security<'_> {
 
     /// Returns the IDs of this node's encryption keys, and how many datagrams each has decrypted.
     /// The primary key comes first.
+    #[doc(hidden)]
     pub fn secret_keys(&self) -> Vec<SecretKeyInfo> {
         self.node.with_core(|core, _| core.secret_keys().collect())
     }

@@ -177,7 +177,7 @@ impl Inner {
             time_left = time_left.max(timeout / 2);
         }
         let ended = self.await_confirmation(time_left, limit).and_then(|is_confirmed| {
-            if is_confirmed { Ok(()) } else { Err(Error::LeaveUnconfirmed(total)) }
+            if is_confirmed { Ok(()) } else { Err(Error::LeaveUnconfirmed { timeout: total }) }
         });
         self.stop();
         let saved = backend.read(|core, _| core.saver().map_or(Ok(()), Saver::check_latest));

@@ -35,7 +35,7 @@ pub use iter::Iter;
 #[cfg(feature = "encryption")]
 pub use key_file::KeyFileWatch;
 #[cfg(feature = "encryption")]
-pub use keyring::{KeyUsage, KeyringReader, Security};
+pub use keyring::{KeyringReader, Security};
 pub use owners::Candidates;
 pub use watch::{Change, Watch};
 pub use writing::{SetOptions, Update};
@@ -256,7 +256,7 @@ impl Node {
     pub fn forget(&self, peer: impl Into<Name>) -> Result<(), Error> {
         let name = peer.into();
         self.write(|core, now, out| {
-            let peer = core.members().select(&name).ok_or(Error::UnknownPeer(name))?;
+            let peer = core.members().select(&name).ok_or(Error::UnknownPeer { name })?;
             core.forget(now, peer, out)
         })
     }

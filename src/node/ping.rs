@@ -41,7 +41,7 @@ impl Node {
         is_canceled: &dyn Fn() -> bool,
     ) -> Result<Duration, Error> {
         self.ensure_running()?;
-        let Some(member) = self.member(&name) else { return Err(Error::UnknownPeer(name)) };
+        let Some(member) = self.member(&name) else { return Err(Error::UnknownPeer { name }) };
         if member.is_self {
             return Ok(Duration::ZERO);
         }

@@ -389,7 +389,7 @@ impl Runtime {
         // `stop` holds this lock while it sets the flag, so the two are consistent.
         let panicked = self.panicked.lock();
         if let Some(name) = *panicked {
-            return Err(Error::ThreadPanicked(name));
+            return Err(Error::ThreadPanicked { thread: name });
         }
         if self.is_stopped() {
             return Err(Error::Stopped);

@@ -103,7 +103,7 @@ pub(crate) fn start(
                 for handle in handles {
                     let _ = handle.join();
                 }
-                return Err(Error::Thread(error));
+                return Err(Error::thread(error));
             }
         }
     }

@@ -17,9 +17,9 @@ use crate::sync::{AtomicU64, Mutex, Ordering, Receiver, Sender, unbounded};
 const QUEUE_BYTES: usize = 16 << 20;
 
 /// An event type that a [`Subscription`] can deliver, from a node, a topic or a service.
-pub trait Published: Clone {
+pub trait Published: Clone + Send + 'static {
     /// Selects events for one subscription.
-    type Filter: std::fmt::Debug;
+    type Filter: fmt::Debug + Send;
 
     /// Whether the filter selects this event.
     fn passes(&self, filter: &Self::Filter) -> bool;
@@ -228,7 +228,9 @@ impl<E: Published> Subscribers<E> {
             missed,
             wakeup,
             readable: OnceLock::new(),
-            subscribers: Arc::downgrade(this),
+            subscribers: Arc::<Mutex<Self>>::downgrade(this),
+            missed_event: E::missed,
+            count_of: E::count,
             process: std::process::id(),
             state: None,
             virtual_time: None,
@@ -283,6 +285,24 @@ impl<E: Published> Subscribers<E> {
     }
 }
 
+/// What a subscription needs from its [`Subscribers`].
+trait Source: Send + Sync {
+    fn count_missed(&self, count: u64);
+    /// Removes the subscriber that shares this counter.
+    fn remove(&self, missed: &Arc<AtomicU64>);
+}
+
+impl<E: Published> Source for Mutex<Subscribers<E>> {
+    fn count_missed(&self, count: u64) {
+        let mut subscribers = self.lock();
+        subscribers.missed = subscribers.missed.saturating_add(count);
+    }
+
+    fn remove(&self, missed: &Arc<AtomicU64>) {
+        self.lock().list.retain(|subscriber| !Arc::ptr_eq(&subscriber.missed, missed));
+    }
+}
+
 /// A stream of events, returned by [`Node::subscribe`](crate::node::Node::subscribe). Drop it to
 /// unsubscribe.
 ///
@@ -291,12 +311,15 @@ impl<E: Published> Subscribers<E> {
 ///
 /// A slow reader never blocks the node: when the buffer is full, the oldest events are dropped, and
 /// [`Event::Missed`] tells you how many.
-pub struct Subscription<E: Published = Event> {
+pub struct Subscription<E = Event> {
     receiver: Receiver<E>,
     missed: Arc<AtomicU64>,
     wakeup: Arc<Wakeup>,
     readable: OnceLock<Receiver<()>>,
-    subscribers: Weak<Mutex<Subscribers<E>>>,
+    subscribers: Weak<dyn Source>,
+    // These stand in for the bound `E: Published`, which applications couldn't name.
+    missed_event: fn(u64) -> E,
+    count_of: fn(&E) -> u64,
     /// The process that subscribed.
     process: u32,
     pub(crate) state: Option<State<E>>,
@@ -315,7 +338,7 @@ pub(crate) struct State<E> {
 /// Returns whether the reader wants an event, and the part of the state that has to follow it.
 type ReadState<E> = Box<dyn Fn(&E) -> (bool, Vec<E>) + Send + Sync>;
 
-impl<E: Published> Subscription<E> {
+impl<E> Subscription<E> {
     /// Blocks until the next event. Returns `None` once the source has stopped and every event has
     /// been read.
     pub fn recv(&self) -> Option<E> {
@@ -391,8 +414,8 @@ impl<E: Published> Subscription<E> {
             }
             let event = match self.take_missed() {
                 0 => receive()?,
-                count if self.state.is_some() => E::missed(count + self.skip_waiting()),
-                count => E::missed(count),
+                count if self.state.is_some() => (self.missed_event)(count + self.skip_waiting()),
+                count => (self.missed_event)(count),
             };
             let Some(state) = &self.state else { return Ok(event) };
             let (is_wanted, following) = (state.read)(&event);
@@ -461,6 +484,7 @@ impl<E: Published> Subscription<E> {
     ///
     /// Call this after [`Event::Missed`], before you reread the state. Otherwise the queue stays
     /// full and overflows again with the next event.
+    #[doc(hidden)]
     pub fn skip_waiting(&self) -> u64 {
         let mut skipped: u64 = 0;
         // The loop is bounded, or a busy publisher could keep it from ending.
@@ -469,11 +493,10 @@ impl<E: Published> Subscription<E> {
                 break;
             }
             let Ok(event) = self.receiver.try_recv() else { break };
-            skipped = skipped.saturating_add(event.count());
+            skipped = skipped.saturating_add((self.count_of)(&event));
         }
         if let Some(subscribers) = self.subscribers.upgrade() {
-            let mut subscribers = subscribers.lock();
-            subscribers.missed = subscribers.missed.saturating_add(skipped);
+            subscribers.count_missed(skipped);
         }
         skipped.saturating_add(self.take_missed())
     }
@@ -528,12 +551,12 @@ impl<E: Published> Subscription<E> {
     /// Closes the subscription and wakes any threads that are blocked on it.
     pub(crate) fn end(&self) {
         if let Some(subscribers) = self.subscribers.upgrade() {
-            subscribers.lock().list.retain(|other| !Arc::ptr_eq(&other.missed, &self.missed));
+            subscribers.remove(&self.missed);
         }
     }
 }
 
-impl<E: Published> fmt::Debug for Subscription<E> {
+impl<E> fmt::Debug for Subscription<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Subscription")
             .field("waiting", &self.receiver.len())
@@ -541,7 +564,7 @@ impl<E: Published> fmt::Debug for Subscription<E> {
     }
 }
 
-impl<E: Published> Drop for Subscription<E> {
+impl<E> Drop for Subscription<E> {
     fn drop(&mut self) {
         // In a forked child, the lock may be held by a thread that no longer exists.
         if self.process == std::process::id() {

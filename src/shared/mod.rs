@@ -48,7 +48,9 @@ use watch::{SharedView, Updates, Watches};
 /// The last writer wins. A write always supersedes any value that the writing node has already
 /// seen, whatever the clocks say. But if two members write without having seen each other's value,
 /// their wall clocks decide, and one of the writes is silently discarded. There is no
-/// compare-and-swap, so don't build locks or counters on shared keys.
+/// compare-and-swap, so don't build a lock on a shared key, or let several members increment one.
+/// A counter is safe if each writer has a key of its own and readers add them up, as in the `usage`
+/// example, because no two writes then compete.
 ///
 /// # How long keys last
 /// Every node holds all shared keys, whether or not its application uses them. They last as long as
@@ -211,6 +213,7 @@ impl SharedKeys {
     /// has just found, or knows of peers and can reach none. It knows of its seeds, and of former
     /// members until you [forget](Node::forget) them. Even without a reason, the latest writes may
     /// still be on their way, or on the other side of a partition.
+    #[doc(hidden)]
     pub fn stale_reason(&self) -> Option<String> {
         let reason = self.node.with_core(|core, _| core.stale_reason());
         reason.or_else(|| (!self.node.health().is_ready()).then(|| "it isn't ready".to_owned()))
@@ -227,7 +230,7 @@ impl SharedKeys {
     /// # use grapevine_cluster::{Node, SharedKeys};
     /// # let old = SharedKeys::new(&Node::builder().start()?)?;
     /// # let new = SharedKeys::new(&Node::builder().start()?)?;
-    /// assert_eq!(old.stale_reason(), None);
+    /// old.wait_readable(std::time::Duration::from_secs(10))?;
     /// let backup = old.list("");
     /// new.import(backup.into_iter().map(|entry| (entry.key, entry.value, entry.ttl)))?;
     /// # Ok::<(), grapevine_cluster::Error>(())

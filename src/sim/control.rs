@@ -135,9 +135,10 @@ impl Engine {
         self.expel(peer.socket_addr());
         let now = self.now;
         let seed = self.seed;
-        let config = self.hosts.get(&peer).ok_or(Error::UnknownPeer(peer.into()))?.config.clone();
+        let config =
+            self.hosts.get(&peer).ok_or(Error::UnknownPeer { name: peer.into() })?.config.clone();
         let saved = self.open_data_dir(&config)?;
-        let host = self.hosts.get_mut(&peer).ok_or(Error::UnknownPeer(peer.into()))?;
+        let host = self.hosts.get_mut(&peer).ok_or(Error::UnknownPeer { name: peer.into() })?;
         let mut rng = Draws::new(seed, [host.number, host.runs]).rng(Purpose::Boot);
         host.boot(now, rng.u64(..), saved)?;
         self.trace.line(now, peer, "start");

@@ -22,7 +22,7 @@ use crate::sync::Mutex;
 use crate::topic::losses::{Losses, log_loss};
 use crate::topic::outbox::Room;
 use crate::topic::record::{Body, Record};
-use crate::topic::{Delivery, Message};
+use crate::topic::{Delivery, TopicMessage};
 use crate::value::{Key, MESSAGE_PREFIX};
 
 /// How often to check whether the large message that holds others back has expired or is gone.
@@ -273,7 +273,7 @@ impl Inbox {
         }
         maps.stats().messages_received += 1;
         if let Some((name, subscribers)) = self.subscribers.get_key_value(&topic) {
-            let message = Message { topic, peer, name: sender, value: payload };
+            let message = TopicMessage { topic, peer, name: sender, value: payload };
             let mut subscribers = subscribers.lock();
             subscribers.publish(&Delivery::Message(message));
             if let Some(overflow) = subscribers.take_overflow() {

@@ -82,7 +82,7 @@ pub struct Topic {
 #[serde(tag = "event", rename_all = "lowercase")]
 pub enum Delivery {
     /// A message.
-    Message(Message),
+    Message(TopicMessage),
     /// Messages may have been lost, so reload whatever they keep up to date.
     #[non_exhaustive]
     Missed {
@@ -96,7 +96,7 @@ pub enum Delivery {
 /// A message that was published to a [`Topic`].
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[non_exhaustive]
-pub struct Message {
+pub struct TopicMessage {
     /// The name of the topic.
     pub topic: Key,
     /// The member that published the message.
@@ -202,7 +202,7 @@ fn zero_if_unknown<S: serde::Serializer>(count: &Option<u64>, out: S) -> Result<
     out.serialize_u64(count.unwrap_or(0))
 }
 
-impl Message {
+impl TopicMessage {
     /// Decodes the payload as a `T`.
     ///
     /// # Errors

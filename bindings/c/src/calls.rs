@@ -70,10 +70,9 @@ unsafe fn check(
     let message = service::message(&pattern, data.as_deref())?;
     json::check_exact(options.as_deref().unwrap_or_default())
         .map_err(|problem| Problem::new("bad_request", format!("the options: {problem}")))?;
-    let options = options.map(|options| json::from_slice(&mut Vec::from(&*options))).transpose();
-    let mut options: CallOptions = options
-        .map_err(|error| Problem::new("bad_request", format!("the options: {error}")))?
-        .unwrap_or_default();
+    let mut options = json::from_slice(&mut Vec::from(options.as_deref().unwrap_or("{}")))
+        .and_then(CallOptions::with_routing)
+        .map_err(|error| Problem::new("bad_request", format!("the options: {error}")))?;
     let timeout = (timeout >= 0).then(|| duration(timeout));
     options.timeout = options.timeout.into_iter().chain(timeout).min();
     Ok(Checked { node, message, options })

@@ -247,7 +247,7 @@ impl Member {
         parent: Option<u64>,
     ) -> Result<Task> {
         let message = service::message(pattern, data)?;
-        let mut options: CallOptions = json::from_slice(&mut Vec::from(options))?;
+        let mut options = CallOptions::with_routing(json::from_slice(&mut Vec::from(options))?)?;
         // Look it up now, because the handler may answer before the thread has started.
         let context = self.with(|it| it.context(parent?))?;
         if context.is_none() {

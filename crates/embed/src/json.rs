@@ -25,7 +25,7 @@ pub fn value_from_json(text: &str) -> Result<Value, Error> {
 /// [`value_from_json`] refuses.
 pub fn value_from_text(text: &str) -> Result<Value, Error> {
     match parse(text) {
-        Err(error) if starts_like_json(text) => Err(Error::Encode(format!(
+        Err(error) if starts_like_json(text) => Err(Error::encode(format!(
             "it looks like JSON, but is invalid ({error}); fix it, or to store this text, use the \
              CLI's --raw or write it as a JSON string"
         ))),

@@ -28,10 +28,7 @@ pub(super) fn publish(runtime: &Runtime) -> Result<(), Error> {
     }
     let offered = runtime.offered();
     if offered.len() > PATTERNS {
-        let problem = format!(
-            "a service can publish at most {PATTERNS} patterns; use fewer actions or `pins`"
-        );
-        return Err(config("pattern", problem));
+        return Err(Error::too_many_actions(PATTERNS));
     }
     let vacant = runtime.offers_of(&runtime.actions.patterns_where(Action::is_lingering));
     let served = offered.iter().filter(|pattern| vacant.binary_search(pattern).is_err());

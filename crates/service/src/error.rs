@@ -21,9 +21,13 @@ pub enum ActError {
         /// left out, because they may be secret.
         message: String,
     },
-    /// The call depends on other members, but the node didn't join its cluster in time. The text
-    /// says what happened with each seed. Nothing was run.
-    NotJoined(String),
+    /// The call depends on other members, but the node didn't join its cluster in time.
+    /// Nothing was run.
+    #[non_exhaustive]
+    NotJoined {
+        /// What happened with each seed.
+        problem: String,
+    },
     /// No result arrived in time. The action may have run, or may still be running.
     #[non_exhaustive]
     TimedOut {
@@ -56,7 +60,11 @@ pub enum ActError {
     },
     /// The message isn't a valid JSON object, doesn't match the handler's argument type, or was
     /// sent with invalid options. Nothing was run.
-    InvalidMessage(String),
+    #[non_exhaustive]
+    InvalidMessage {
+        /// What is wrong and how to fix it.
+        problem: String,
+    },
     /// The message is longer than
     /// [`ServiceBuilder::message_bytes`](crate::ServiceBuilder::message_bytes). Nothing was run.
     #[non_exhaustive]
@@ -68,7 +76,11 @@ pub enum ActError {
     },
     /// The result can't be decoded as the requested type, is too large, or isn't an object, an
     /// array or null.
-    InvalidResult(String),
+    #[non_exhaustive]
+    InvalidResult {
+        /// What is wrong and how to fix it.
+        problem: String,
+    },
     /// The service is draining or closed, so the call was not made.
     Stopped,
 }
@@ -79,15 +91,15 @@ impl ActError {
     pub fn code(&self) -> &str {
         match self {
             ActError::NotFound { .. } => code::NOT_FOUND,
-            ActError::NotJoined(_) => code::NOT_JOINED,
+            ActError::NotJoined { .. } => code::NOT_JOINED,
             ActError::TimedOut { .. } => code::TIMED_OUT,
             ActError::Failed(failure) => failure.code(),
             ActError::ConnectionLost { .. } => code::CONNECTION_LOST,
             ActError::Unreachable { .. } => "unreachable",
             ActError::Overloaded { .. } => code::OVERLOADED,
-            ActError::InvalidMessage(_) => code::INVALID_MESSAGE,
+            ActError::InvalidMessage { .. } => code::INVALID_MESSAGE,
             ActError::MessageTooLarge { .. } => code::TOO_LARGE,
-            ActError::InvalidResult(_) => code::RESULT,
+            ActError::InvalidResult { .. } => code::RESULT,
             ActError::Stopped => code::STOPPED,
         }
     }
@@ -104,15 +116,25 @@ impl ActError {
             ActError::Failed(failure) => failure.refusal.is_some(),
             ActError::TimedOut { .. }
             | ActError::ConnectionLost { .. }
-            | ActError::InvalidResult(_) => false,
+            | ActError::InvalidResult { .. } => false,
             ActError::NotFound { .. }
-            | ActError::NotJoined(_)
+            | ActError::NotJoined { .. }
             | ActError::Unreachable { .. }
             | ActError::Overloaded { .. }
-            | ActError::InvalidMessage(_)
+            | ActError::InvalidMessage { .. }
             | ActError::MessageTooLarge { .. }
             | ActError::Stopped => true,
         }
+    }
+
+    /// Creates an [`ActError::InvalidMessage`], for an implementation of
+    /// [`IntoMessage`](crate::IntoMessage).
+    pub fn invalid_message(problem: String) -> ActError {
+        ActError::InvalidMessage { problem }
+    }
+
+    pub(crate) fn invalid_result(problem: String) -> ActError {
+        ActError::InvalidResult { problem }
     }
 
     /// Returns whether the handler was withdrawn before it got the call.
@@ -137,7 +159,7 @@ impl ActError {
     /// Returns whether another provider should get the call. An invalid message hasn't run either,
     /// but it is the caller's mistake.
     pub(crate) fn should_fail_over(&self) -> bool {
-        self.is_not_run() && !matches!(self, ActError::InvalidMessage(_))
+        self.is_not_run() && !matches!(self, ActError::InvalidMessage { .. })
     }
 }
 
@@ -175,7 +197,7 @@ impl fmt::Display for ActError {
             ActError::NotFound { message } => {
                 write!(f, "no action found for {message}; use `wait_for` to wait for one")
             }
-            ActError::NotJoined(problem) => f.write_str(problem),
+            ActError::NotJoined { problem } => f.write_str(problem),
             ActError::TimedOut { after } => {
                 // An inherited timeout has nanosecond precision, which is just noise here.
                 let after = Duration::from_millis(whole_milliseconds(*after));
@@ -205,13 +227,13 @@ impl fmt::Display for ActError {
                      later"
                 )
             }
-            ActError::InvalidMessage(problem) => write!(f, "invalid message: {problem}"),
+            ActError::InvalidMessage { problem } => write!(f, "invalid message: {problem}"),
             ActError::MessageTooLarge { len, limit } => write!(
                 f,
                 "the message is {len} bytes long (the limit is {limit}); split it, or raise \
                  `service.message_bytes` on both nodes"
             ),
-            ActError::InvalidResult(problem) => write!(f, "invalid result: {problem}"),
+            ActError::InvalidResult { problem } => write!(f, "invalid result: {problem}"),
             ActError::Stopped => f.write_str("the service is closed or stopping"),
         }
     }

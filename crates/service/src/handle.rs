@@ -13,7 +13,7 @@ use crate::actions::Action;
 use crate::call::{self, Call, CallOptions};
 use crate::client::directory::{PATTERNS, ServiceEvent, ServiceInfo};
 use crate::cluster;
-use crate::config::{LONGEST, ServiceConfig, config};
+use crate::config::{LONGEST, ServiceConfig};
 use crate::context::Context;
 use crate::error::{ActError, Failure};
 use crate::lock::MutexGuard;
@@ -122,13 +122,13 @@ impl Service {
         };
         if let Err(error) = threads::spawn("directory", watch) {
             close(&runtime, &[], &bound.connections);
-            return Err(Error::Thread(error));
+            return Err(Error::thread(error));
         }
         let Bound { servers, connections } = bound;
         for server in &servers {
             if let Err(error) = server.start(&runtime) {
                 close(&runtime, &servers, &connections);
-                return Err(Error::Thread(error));
+                return Err(Error::thread(error));
             }
         }
         cluster::log_settings(&runtime.config);
@@ -185,17 +185,17 @@ impl Service {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Config`] if the pattern is invalid or there would be more than 1,024
-    /// actions, [`Error::ValueTooLarge`] if the combined patterns are too long to publish, and
-    /// [`Error::Stopped`] if the service is closed.
+    /// - [`Error::InvalidPattern`] if the pattern is invalid.
+    /// - [`Error::TooManyActions`] if there would be more than 1,024 actions.
+    /// - [`Error::ValueTooLarge`] if the combined patterns are too long to publish.
+    /// - [`Error::Stopped`] if the service is closed.
     pub fn add<M, R, F>(&self, pattern: impl IntoPattern, handler: F) -> Result<(), Error>
     where
         M: DeserializeOwned,
         R: Serialize,
         F: Fn(M) -> Result<R, Failure> + Send + Sync + 'static,
     {
-        let pattern =
-            pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
+        let pattern = pattern.into_pattern()?;
         let runtime = self.runtime();
         let action = Action::with_handler(handler, &runtime.pools, &runtime.config);
         let publishing = detach_inboxes(runtime, &pattern);
@@ -220,7 +220,7 @@ impl Service {
         let published = if runtime.actions.len() <= PATTERNS {
             cluster::publish(runtime)
         } else {
-            Err(config("pattern", format!("a service can have at most {PATTERNS} actions")))
+            Err(Error::too_many_actions(PATTERNS))
         };
         let unused = match (&published, replaced) {
             (Ok(()), replaced) => replaced,
@@ -241,11 +241,10 @@ impl Service {
     /// Removes an action. Returns `false` if there was none with this pattern.
     ///
     /// # Errors
-    /// Returns [`Error::Config`] if the pattern is invalid, and [`Error::Stopped`] if the service
-    /// is closed.
+    /// Returns [`Error::InvalidPattern`] if the pattern is invalid, and [`Error::Stopped`] if the
+    /// service is closed.
     pub fn remove(&self, pattern: impl IntoPattern) -> Result<bool, Error> {
-        let pattern =
-            pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
+        let pattern = pattern.into_pattern()?;
         let publishing = detach_inboxes(self.runtime(), &pattern);
         remove_action(self.runtime(), &pattern, publishing)
     }
@@ -288,10 +287,10 @@ impl Service {
     /// `addr` is `HOST:PORT`.
     ///
     /// # Errors
-    /// Returns [`Error::Config`] if the address or pattern is invalid, and [`Error::Stopped`] if
-    /// the service is closed.
+    /// Returns [`Error::Config`] if the address is invalid, [`Error::InvalidPattern`] if the pin is,
+    /// and [`Error::Stopped`] if the service is closed.
     pub fn client(&self, addr: &str, pin: impl IntoPattern) -> Result<(), Error> {
-        let pin = pin.into_pattern().map_err(|error| config("pin", error.to_string()))?;
+        let pin = pin.into_pattern()?;
         ServiceConfig { clients: vec![(addr.to_owned(), pin.clone())], ..ServiceConfig::default() }
             .check()?;
         if self.inner.runtime.directory.add_client(addr, &pin) {

@@ -16,7 +16,6 @@ use crate::actions::Action;
 use crate::actions::group::{Group, Keep};
 use crate::actions::queue::{IncomingCall, Queue};
 use crate::cluster;
-use crate::config::config;
 use crate::context::Context;
 use crate::error::{Failure, NO_DETAILS};
 use crate::handle::{Service, remove_action};
@@ -108,8 +107,12 @@ impl Service {
 #[non_exhaustive]
 pub enum InboxError {
     /// The service already has a handler for this pattern.
-    #[error("{0} is already being served; withdraw that action first")]
-    AlreadyServed(Pattern),
+    #[error("{pattern} is already being served; withdraw that action first")]
+    #[non_exhaustive]
+    AlreadyServed {
+        /// The pattern.
+        pattern: Pattern,
+    },
     /// An error that [`Service::add`] returns too.
     #[error(transparent)]
     Other(#[from] Error),
@@ -119,7 +122,7 @@ impl InboxError {
     /// Returns a machine-readable error code, such as `already_served`.
     pub fn code(&self) -> &'static str {
         match self {
-            InboxError::AlreadyServed(_) => "already_served",
+            InboxError::AlreadyServed { .. } => "already_served",
             InboxError::Other(error) => error.code(),
         }
     }
@@ -137,8 +140,7 @@ impl Inbox {
         pattern: impl IntoPattern,
         timeout: Option<Duration>,
     ) -> Result<(), InboxError> {
-        let pattern =
-            pattern.into_pattern().map_err(|error| config("pattern", error.to_string()))?;
+        let pattern = pattern.into_pattern().map_err(Error::from)?;
         let mut patterns = self.patterns.lock();
         let mut groups = self.service.runtime().groups.lock();
         if self.service.runtime().is_closed() {
@@ -160,7 +162,7 @@ impl Inbox {
                 let action = Action::with_inboxes(group.clone(), pools, config);
                 let publishing = publishing.lock();
                 if actions.contains(&pattern) {
-                    return Err(InboxError::AlreadyServed(pattern));
+                    return Err(InboxError::AlreadyServed { pattern });
                 }
                 self.service.add_action(pattern.clone(), action, publishing)?;
                 place.insert(group);

@@ -49,7 +49,7 @@ impl CallMessage {
     fn new(pattern: Message, mut data: Message) -> Result<CallMessage, ActError> {
         if data.len() == 1 && data.contains_key(BYTES_KEY) {
             let problem = "the data must be an object; put the bytes in one of its fields";
-            return Err(ActError::InvalidMessage(problem.to_owned()));
+            return Err(ActError::invalid_message(problem.to_owned()));
         }
         // When Seneca copies a message, the copy inherits the fields of `__proto__`.
         data.retain(|key, _| {
@@ -59,7 +59,7 @@ impl CallMessage {
         let mut pattern_keys = None;
         if !data.is_empty() {
             let keys = pattern.keys().filter(|key| !key.ends_with('$')).cloned().collect();
-            pattern_keys = Some(checked_pattern_keys(keys).map_err(ActError::InvalidMessage)?);
+            pattern_keys = Some(checked_pattern_keys(keys).map_err(ActError::invalid_message)?);
         }
         Ok(CallMessage { pattern, data, pattern_keys, directives })
     }
@@ -75,11 +75,13 @@ impl CallMessage {
     }
 
     /// Returns the timeout that the pattern sets with `timeout$`.
+    #[doc(hidden)]
     pub fn timeout(&self) -> Option<Duration> {
         self.directives.timeout
     }
 
     /// Returns whether the pattern sets `idempotent$`.
+    #[doc(hidden)]
     pub fn is_idempotent(&self) -> bool {
         self.directives.idempotent
     }
@@ -119,7 +121,7 @@ impl Directives {
                         value.as_f64().and_then(|ms| Duration::try_from_secs_f64(ms / 1e3).ok());
                     let problem = "timeout$ must be a number of milliseconds, 0 or more";
                     directives.timeout =
-                        Some(timeout.ok_or_else(|| ActError::InvalidMessage(problem.to_owned()))?);
+                        Some(timeout.ok_or_else(|| ActError::invalid_message(problem.to_owned()))?);
                 }
                 ("idempotent$", Value::Bool(idempotent)) => directives.idempotent = *idempotent,
                 ("idempotent$", _) => return Err(invalid("a boolean")),
@@ -193,7 +195,7 @@ impl IntoMessage for &Value {
 
 impl IntoMessage for &str {
     fn into_message(self) -> Result<CallMessage, ActError> {
-        text::parse(self).map_err(ActError::InvalidMessage)?.into_message()
+        text::parse(self).map_err(ActError::invalid_message)?.into_message()
     }
 }
 
@@ -220,8 +222,8 @@ impl<T: Serialize> IntoMessage for (&str, T) {
     fn into_message(self) -> Result<CallMessage, ActError> {
         let (pattern, data) = self;
         let data = serde_json::to_value(ExactNumbers(&data))
-            .map_err(|error| ActError::InvalidMessage(error.to_string()))?;
-        CallMessage::new(text::parse(pattern).map_err(ActError::InvalidMessage)?, object(data)?)
+            .map_err(|error| ActError::invalid_message(error.to_string()))?;
+        CallMessage::new(text::parse(pattern).map_err(ActError::invalid_message)?, object(data)?)
     }
 }
 
@@ -236,7 +238,6 @@ impl<T: Serialize> IntoMessage for (&str, T) {
 ///
 /// # Errors
 /// Returns [`ActError::InvalidMessage`] if the pattern or the data is invalid.
-#[doc(hidden)]
 pub fn message(pattern: &str, data: Option<&str>) -> Result<CallMessage, ActError> {
     combine(pattern, data, text::parse)
 }
@@ -266,16 +267,16 @@ fn combine(
     data: Option<&str>,
     parse_relaxed: fn(&str) -> Result<Message, String>,
 ) -> Result<CallMessage, ActError> {
-    let invalid = |error| ActError::InvalidMessage(format!("the data is not JSON: {error}"));
+    let invalid = |error| ActError::invalid_message(format!("the data is not JSON: {error}"));
     let exact_object = |json, text| {
-        json::check_exact(text).map_err(|problem| ActError::InvalidMessage(problem.to_owned()))?;
+        json::check_exact(text).map_err(|problem| ActError::invalid_message(problem.to_owned()))?;
         object(json)
     };
     let data = data.unwrap_or("{}");
     let data = exact_object(json::parse(data).map_err(invalid)?, data)?;
     let pattern = match json::parse(pattern) {
         Ok(json) => exact_object(json, pattern)?,
-        Err(_) => parse_relaxed(pattern).map_err(ActError::InvalidMessage)?,
+        Err(_) => parse_relaxed(pattern).map_err(ActError::invalid_message)?,
     };
     CallMessage::new(pattern, data)
 }
@@ -308,13 +309,13 @@ pub(crate) fn object(value: Value) -> Result<Message, ActError> {
     match value {
         Value::Object(object) => Ok(object),
         other => {
-            Err(ActError::InvalidMessage(format!("expected an object, not {}", kind_of(&other))))
+            Err(ActError::invalid_message(format!("expected an object, not {}", kind_of(&other))))
         }
     }
 }
 
 pub(crate) fn wrong_kind(name: &str, expected: &str, value: &Value) -> ActError {
-    ActError::InvalidMessage(format!("{name} must be {expected}, not {}", kind_of(value)))
+    ActError::invalid_message(format!("{name} must be {expected}, not {}", kind_of(value)))
 }
 
 fn kind_of(value: &Value) -> &'static str {

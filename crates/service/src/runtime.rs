@@ -133,7 +133,7 @@ impl Runtime {
     }
 
     pub(super) fn why_not_joined(&self) -> Option<Error> {
-        self.wait_joined(Duration::ZERO).err().filter(|it| matches!(it, Error::NotJoined(_)))
+        self.wait_joined(Duration::ZERO).err().filter(|it| matches!(it, Error::NotJoined { .. }))
     }
 
     /// Local actions are useful without a listener, but it is more likely to have been forgotten.

@@ -137,7 +137,7 @@ impl Cluster {
             if rng.bool() {
                 match node.leave(Duration::from_secs(5)) {
                     // On a busy machine, too few peers may have confirmed the leave.
-                    Ok(()) | Err(Error::LeaveUnconfirmed(_)) => {}
+                    Ok(()) | Err(Error::LeaveUnconfirmed { .. }) => {}
                     Err(error) => return Err(error),
                 }
             } else {

@@ -36,12 +36,11 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 ///
 /// ```no_run
 /// use grapevine_cluster::Node;
-/// use grapevine_cluster::keyring::KeyFile;
-/// use std::time::Duration;
+/// use grapevine_cluster::keyring::{KeyFile, Keyring, SecretKey};
 ///
 /// let file = KeyFile::new("/etc/grapevine.keys");
-/// let node = Node::builder().keyring(file.load()?).start()?;
-/// let watch = file.watch(&node, Duration::from_secs(1))?; // until `watch` is dropped
+/// file.create(&Keyring::new(SecretKey::generate()?))?;
+/// let node = Node::builder().key_file(file.path()).start()?;
 /// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +54,7 @@ pub struct KeyFile {
 /// # Errors
 /// Returns [`Error::Keyring`] if the text is invalid. The message identifies the offending line.
 pub fn parse(text: &[u8]) -> Result<Keyring, Error> {
-    format::read(text).map_err(Error::Keyring)
+    format::read(text).map_err(|problem| Error::Keyring { problem })
 }
 
 impl KeyFile {

@@ -182,7 +182,7 @@ impl Core {
         if self.repair.is_over_limit() {
             report += "; the shared keys exceed this node's `limits.total_bytes` (raise it)";
         }
-        Error::NotJoined(report)
+        Error::NotJoined { problem: report }
     }
 
     /// Sends a ping to a peer. Call [`Core::end_ping`] afterward.
@@ -337,13 +337,13 @@ impl Core {
     /// [`Error::UnknownPeer`], or [`Error::StillAlive`] for a live peer or this node itself.
     pub fn forget(&mut self, now: Instant, peer: PeerAddr, out: &mut Output) -> Result<(), Error> {
         if peer == self.me() || self.members().is_alive(peer) {
-            return Err(Error::StillAlive(self.members().name(peer)));
+            return Err(Error::StillAlive { name: self.members().name(peer) });
         }
         let was_remembered = self.joiner.forget(peer);
         let status = match self.members().get(peer) {
             Some(member) if member.state() != MemberState::Forgotten => member.status(),
             _ if was_remembered => return Ok(()),
-            _ => return Err(Error::UnknownPeer(peer.into())),
+            _ => return Err(Error::UnknownPeer { name: peer.into() }),
         };
         self.step(now, out, |core| {
             let cx = &mut core.cx;

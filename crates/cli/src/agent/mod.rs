@@ -339,7 +339,7 @@ fn leave(agent: &Agent, end: &End, control: Option<Socket>) -> Result<(), Failur
     agent.node.stop();
     match left {
         Ok(()) | Err(Error::Stopped) => Ok(()),
-        Err(error @ Error::LeaveUnconfirmed(_)) => {
+        Err(error @ Error::LeaveUnconfirmed { .. }) => {
             log::warn!("{error}: --leave-timeout");
             Ok(())
         }

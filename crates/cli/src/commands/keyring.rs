@@ -90,7 +90,7 @@ fn from_input() -> Result<Keyring, Failure> {
         }
     }
     grapevine_cluster::keyring::parse(&text[..filled]).map_err(|error| match error {
-        Error::Keyring(problem) => Failure::Failed(format!("standard input: {problem}")),
+        Error::Keyring { problem, .. } => Failure::Failed(format!("standard input: {problem}")),
         error => error.into(),
     })
 }

@@ -48,11 +48,11 @@ impl HttpServer {
     ) -> Result<Self, Error> {
         let listener = TcpListener::bind(addr).map_err(|cause| Error::bind(addr, cause))?;
         let bound = listener.local_addr().map_err(|cause| Error::bind(addr, cause))?;
-        let pages = Arc::new(Pages::new(service).map_err(Error::Thread)?);
+        let pages = Arc::new(Pages::new(service).map_err(Error::thread)?);
         let listener = Arc::new(listener);
         let accepting = listener.clone();
         spawn("http", move || accept(&accepting, &pages, token_file.map(Arc::from)))
-            .map_err(Error::Thread)?;
+            .map_err(Error::thread)?;
         Ok(HttpServer { listener, bound })
     }
 

@@ -1,6 +1,7 @@
 //! Encryption keys in the line protocol. Only their IDs are shown.
 
-use grapevine_cluster::{KeyUsage, MemberFilter, MemberState, Node};
+use grapevine_cluster::keyring::KeyUsage;
+use grapevine_cluster::{MemberFilter, MemberState, Node};
 use serde::Serialize;
 
 use super::Reply;

@@ -34,7 +34,11 @@ pub type Fields<'a> = BTreeMap<String, &'a RawValue>;
 /// Reads the fields of the request with this name.
 pub fn fields_of<T: DeserializeOwned>(name: &str, fields: Fields<'_>) -> Result<T, ReplyError> {
     let parsed = serde_json::to_string(&fields).and_then(|text| serde_json::from_str(&text));
-    parsed.map_err(|error| ReplyError::new("bad_request", format!("{name}: {}", describe(&error))))
+    parsed.map_err(|error| bad_fields(name, &error))
+}
+
+pub fn bad_fields(name: &str, error: &serde_json::Error) -> ReplyError {
+    ReplyError::new("bad_request", format!("{name}: {}", describe(error)))
 }
 
 /// Describes an error in a request or a backup. It may name a field, but doesn't quote a string
@@ -93,8 +97,8 @@ impl ReplyError {
 impl From<Error> for ReplyError {
     fn from(error: Error) -> ReplyError {
         let option = match error {
-            Error::LeaveUnconfirmed(_) => ": --leave-timeout",
-            Error::CutOff(_) => ", or use --force",
+            Error::LeaveUnconfirmed { .. } => ": --leave-timeout",
+            Error::CutOff { .. } => ", or use --force",
             _ => "",
         };
         let not_run = matches!(error, Error::Stopped);

@@ -35,8 +35,8 @@ impl ReplyError {
     /// Converts the error for a pattern that cannot be served.
     pub fn of_serving(error: Error) -> ReplyError {
         match error {
-            Error::Config { problem, .. } => {
-                ReplyError::new("bad_request", format!("serve: {problem}"))
+            Error::TooManyActions { .. } => {
+                ReplyError::new("bad_request", format!("serve: {error}"))
             }
             Error::ValueTooLarge { len, limit, .. } => {
                 let text = format!(

@@ -82,7 +82,7 @@ impl Action {
     {
         let handler = move |delivery: Delivery<'_>| {
             let message = serde_json::from_str(delivery.message)
-                .map_err(|error| ActError::InvalidMessage(json::problem(&error)))?;
+                .map_err(|error| ActError::invalid_message(json::problem(&error)))?;
             (delivery.on_accepted)();
             encode(&handler(message).map_err(Failure::into_error)?)
         };
@@ -166,7 +166,7 @@ fn encode(result: &impl Serialize) -> Outcome {
     }
     // Of all JSON values, only null begins with an `n`.
     if !text.starts_with(['{', '[', 'n']) {
-        return Err(ActError::InvalidResult(NOT_A_RESULT.to_owned()));
+        return Err(ActError::invalid_result(NOT_A_RESULT.to_owned()));
     }
     Ok(text)
 }

@@ -50,7 +50,7 @@ impl<R: Serialize> Serialize for Answer<R> {
                     "the answer is nested more than {MAX_PORTABLE_DEPTH} levels deep, or contains a \
                      number that doesn't fit in 64 bits; return such data as a string"
                 );
-                map.serialize_entry("error", &ActError::InvalidResult(problem))?;
+                map.serialize_entry("error", &ActError::invalid_result(problem))?;
             }
         }
         map.end()
@@ -61,7 +61,7 @@ impl<R: Serialize> Serialize for Answer<R> {
 pub(super) fn gather(attempt: Attempt) -> Result<Vec<Answer<String>>, ActError> {
     if attempt.shard.is_some() || attempt.to.is_some() {
         let problem = "a call to all goes to every provider, so it takes no `shard` or `to`";
-        return Err(ActError::InvalidMessage(problem.to_owned()));
+        return Err(ActError::invalid_message(problem.to_owned()));
     }
     let attempt = Arc::new(attempt);
     attempt.within_service(|fields| {
@@ -157,7 +157,7 @@ fn ask(attempt: &Attempt, provider: &Arc<Provider>) -> Result<Vec<Outcome>, ActE
         }
         let mut outcomes = Vec::new();
         let budget = attempt.runtime.directory.budget();
-        for outcome in seneca::read_outcomes(&result, budget).map_err(ActError::InvalidResult)? {
+        for outcome in seneca::read_outcomes(&result, budget).map_err(ActError::invalid_result)? {
             outcomes.push(match outcome {
                 Ok(result) => Ok(result.to_owned()),
                 Err(error) => Err(attempt.error_of(error, &fields, provider)),

@@ -172,7 +172,7 @@ impl Attempt {
     }
 
     pub(super) fn fields(&self) -> Result<Fields<'_>, ActError> {
-        let fields = Fields::read(&self.message).map_err(ActError::InvalidMessage)?;
+        let fields = Fields::read(&self.message).map_err(ActError::invalid_message)?;
         Ok(fields.with_pattern_keys(self.metadata.pattern_keys.clone()))
     }
 
@@ -262,13 +262,15 @@ impl Attempt {
             return;
         }
         let level = match error {
-            ActError::Failed(_) | ActError::InvalidMessage(_) | ActError::InvalidResult(_) => {
+            ActError::Failed(_)
+            | ActError::InvalidMessage { .. }
+            | ActError::InvalidResult { .. } => {
                 return;
             }
             ActError::Overloaded { .. } | ActError::MessageTooLarge { .. } => Level::Warn,
             // These are normal during a restart, or else their cause has its own warning.
             ActError::NotFound { .. }
-            | ActError::NotJoined(_)
+            | ActError::NotJoined { .. }
             | ActError::TimedOut { .. }
             | ActError::ConnectionLost { .. }
             | ActError::Unreachable { .. }
@@ -471,7 +473,7 @@ impl Attempt {
                 }
                 tried.on_refused(provider, error);
             }
-            Reply::Dropped(problem) => return Err(ActError::InvalidResult(problem.to_owned())),
+            Reply::Dropped(problem) => return Err(ActError::invalid_result(problem.to_owned())),
             Reply::TooLong(len) => {
                 let limit = self.runtime.config.message_bytes;
                 return Err(ActError::MessageTooLarge { len, limit });

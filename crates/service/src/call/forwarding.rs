@@ -24,7 +24,7 @@ pub(super) fn check(attempt: &Attempt, context: &Context) -> Result<(), ActError
     if !may_be_a_copy {
         return Ok(());
     }
-    let received = Fields::read(context.message()).map_err(ActError::InvalidMessage)?;
+    let received = Fields::read(context.message()).map_err(ActError::invalid_message)?;
     let received = received.with_pattern_keys(context.pattern_keys());
     let here = runtime.actions.find(&sent, &attempt.skipped_here()).map(|target| target.pattern);
     let chosen = attempt.route(&sent).map(|route| route.pattern);
@@ -38,7 +38,7 @@ pub(super) fn check(attempt: &Attempt, context: &Context) -> Result<(), ActError
             let is_chosen = sent.is_data(key) && attempt.metadata.passed_here.is_empty();
             let has_become_pattern = received.is_data(key) && !sent.is_data(key);
             if is_copied && !is_chosen && (is_private || has_become_pattern) {
-                return Err(ActError::InvalidMessage(format!(
+                return Err(ActError::invalid_message(format!(
                     "the handler of {own} has passed on its caller's key `{key}`, which selects an \
                      unrelated action; write a new pattern, and pass the message as its data"
                 )));

@@ -45,7 +45,7 @@ impl Attempt {
             let waited = self.timeout.saturating_sub(time_left);
             let pause = if has_fallback { POLL } else { JOIN_TIMEOUT.saturating_sub(waited) };
             if time_left.is_zero() || pause.is_zero() {
-                return Err(ActError::NotJoined(problem.to_string()));
+                return Err(ActError::NotJoined { problem: problem.to_string() });
             }
             // The directory wakes this when an action is offered or the service is stopping.
             let has_news =

@@ -6,6 +6,7 @@ mod forwarding;
 mod joining;
 mod route;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use log::Level;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::call::attempt::Attempt;
 use crate::config::LONGEST;
@@ -59,7 +61,8 @@ pub struct Call<'a> {
 /// elsewhere. Apply them with [`Call::options`].
 ///
 /// When deserializing, every field is optional, unknown fields are rejected, and the timeout is
-/// named `timeout_ms`.
+/// named `timeout_ms`. Options choose the provider and the custom data, so only take them from a
+/// source that you trust.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -84,19 +87,24 @@ pub struct CallOptions {
     /// with [`Call::context`]. If that call has already finished, this one times out immediately
     /// unless it is detached.
     #[doc(hidden)]
+    #[serde(skip)]
     pub for_call: Option<u64>,
     /// The least specific pattern that may answer, for a caller that has actions of its own.
     #[doc(hidden)]
+    #[serde(skip)]
     pub at_least: Option<Pattern>,
     /// Patterns to route around, for a caller that keeps its own chain of priors.
     #[doc(hidden)]
+    #[serde(skip)]
     pub skip: Option<Vec<Pattern>>,
     /// The caller's own transaction ID.
     #[doc(hidden)]
+    #[serde(skip)]
     pub transaction: Option<String>,
     /// The worker that makes the call, which can still reach its own
     /// [inboxes](crate::Service::worker_inbox) while they drain.
     #[doc(hidden)]
+    #[serde(skip)]
     pub worker: Option<u64>,
     /// Whether the caller keeps running when this service stops.
     #[doc(hidden)]
@@ -109,6 +117,20 @@ pub struct CallOptions {
 }
 
 impl CallOptions {
+    /// Reads the options of the agent's clients and the bindings, which include the hidden ones.
+    /// Not public API.
+    #[doc(hidden)]
+    pub fn with_routing(mut fields: RawFields<'_>) -> serde_json::Result<CallOptions> {
+        Ok(CallOptions {
+            for_call: take_field(&mut fields, "for_call")?,
+            at_least: take_field(&mut fields, "at_least")?,
+            skip: take_field(&mut fields, "skip")?,
+            transaction: take_field(&mut fields, "transaction")?,
+            worker: take_field(&mut fields, "worker")?,
+            ..serde_json::from_str(&serde_json::to_string(&fields)?)?
+        })
+    }
+
     /// Takes the options that aren't set from `earlier`.
     fn or(self, earlier: CallOptions) -> CallOptions {
         CallOptions {
@@ -136,10 +158,19 @@ impl CallOptions {
         self.shard = self.shard.take().or(directives.shard.take());
         if self.shard.is_some() && self.to.is_some() {
             let problem = "`shard` and `to` each choose the provider; use one of them";
-            return Err(ActError::InvalidMessage(problem.to_owned()));
+            return Err(ActError::invalid_message(problem.to_owned()));
         }
         Ok(())
     }
+}
+
+type RawFields<'a> = BTreeMap<String, &'a RawValue>;
+
+fn take_field<T: DeserializeOwned>(
+    fields: &mut RawFields<'_>,
+    name: &str,
+) -> serde_json::Result<Option<T>> {
+    serde_json::from_str(fields.remove(name).map_or("null", RawValue::get))
 }
 
 fn milliseconds<'de, D: Deserializer<'de>>(reader: D) -> Result<Option<Duration>, D::Error> {
@@ -405,7 +436,7 @@ impl<'a> Call<'a> {
             Some(context) => context.for_call(),
             None if options.prior => {
                 let problem = "`prior` can only be used while handling a call";
-                return Err(ActError::InvalidMessage(problem.to_owned()));
+                return Err(ActError::invalid_message(problem.to_owned()));
             }
             None => Metadata { transaction: random_name().into(), ..Metadata::default() },
         };
@@ -421,7 +452,7 @@ impl<'a> Call<'a> {
         }
         message.retain(|key, _| !key.ends_with('$'));
         let message = serde_json::to_string(&message)
-            .map_err(|error| ActError::InvalidMessage(error.to_string()))?;
+            .map_err(|error| ActError::invalid_message(error.to_string()))?;
         let permit = match options.permit.take() {
             Some(permit) => permit,
             None => admit(runtime, &options, context.as_ref(), mode)?,
@@ -514,8 +545,8 @@ fn set_transaction(metadata: &mut Metadata, id: String) {
 }
 
 fn decode<R: DeserializeOwned>(result: &str) -> Result<R, ActError> {
-    json::check(result).map_err(ActError::InvalidResult)?;
-    serde_json::from_str(result).map_err(|error| ActError::InvalidResult(problem(&error)))
+    json::check(result).map_err(ActError::invalid_result)?;
+    serde_json::from_str(result).map_err(|error| ActError::invalid_result(problem(&error)))
 }
 
 fn check_default(default: &Value) -> Result<(), ActError> {
@@ -558,6 +589,6 @@ fn merge_custom(
     let mut merged = context.map(Context::custom).unwrap_or_default();
     merged.extend(added);
     let text = Value::Object(merged).to_string();
-    json::check(&text).map_err(ActError::InvalidMessage)?;
+    json::check(&text).map_err(ActError::invalid_message)?;
     Ok(Some(text))
 }

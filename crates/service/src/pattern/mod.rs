@@ -227,6 +227,12 @@ impl fmt::Display for PatternError {
 
 impl std::error::Error for PatternError {}
 
+impl From<PatternError> for grapevine_cluster::Error {
+    fn from(error: PatternError) -> Self {
+        Self::invalid_pattern(error.0)
+    }
+}
+
 /// Conversion into a [`Pattern`].
 ///
 /// You can pass a string, a JSON object, or a tuple of both. If a key appears in both, the string

@@ -69,7 +69,7 @@ pub(super) fn sent(error: &ActError) -> Message {
             ),
         ),
         // The receiver adds the beginning of the sentence.
-        ActError::InvalidMessage(problem) | ActError::InvalidResult(problem) => {
+        ActError::InvalidMessage { problem } | ActError::InvalidResult { problem } => {
             standard(error.code(), problem)
         }
         other => standard(other.code(), &other.to_string()),
@@ -216,12 +216,12 @@ impl WireError {
                     .and_then(|limit| usize::try_from(limit).ok());
                 ActError::MessageTooLarge { len, limit: limit.unwrap_or(len) }
             }
-            code::INVALID_MESSAGE if is_not_run => ActError::InvalidMessage(message.to_owned()),
+            code::INVALID_MESSAGE if is_not_run => ActError::invalid_message(message.to_owned()),
             // Seneca's own text quotes the result.
             code::RESULT if message.starts_with("seneca:") => {
-                ActError::InvalidResult(NOT_A_RESULT.to_owned())
+                ActError::invalid_result(NOT_A_RESULT.to_owned())
             }
-            code::RESULT => ActError::InvalidResult(message.to_owned()),
+            code::RESULT => ActError::invalid_result(message.to_owned()),
             own_code => ActError::Failed(self.original(own_code, message).received(is_not_run)),
         }
     }

@@ -474,7 +474,7 @@ pub(crate) fn write_outcomes(outcomes: &[Outcome], limit: usize) -> String {
     let mut items: Vec<String> = outcomes.iter().map(write).collect();
     let problem = "this member's combined handler results are too large; return less data, or \
                    raise `service.message_bytes` on both nodes";
-    let too_long = write(&Err(ActError::InvalidResult(problem.to_owned())));
+    let too_long = write(&Err(ActError::invalid_result(problem.to_owned())));
     while items.iter().map(|item| item.len() + 1).sum::<usize>() >= limit
         && let Some(longest) = items.iter_mut().max_by_key(|item| item.len())
         && longest.len() > too_long.len()

@@ -274,7 +274,7 @@ impl<'a> Requests<'a> {
         let caller = self.caller;
         let unreadable = |problem: String| {
             runtime.counters.refuse(code::INVALID_MESSAGE, Some(caller.addr), &problem);
-            ActError::InvalidMessage(format!("`act` cannot be read: {problem}"))
+            ActError::invalid_message(format!("`act` cannot be read: {problem}"))
         };
         let fields = request.message().map_err(unreadable)?;
         let chosen = request.chosen().map_err(unreadable)?;
@@ -560,7 +560,7 @@ impl Job {
         let action =
             self.targets.first().map_or("a call to all".into(), |it| it.pattern.to_string());
         log_limited!(Level::Warn, action, "cannot send the result of {action}: {problem}");
-        seneca::answer(&self.head, now, &Err(ActError::InvalidResult(problem)))
+        seneca::answer(&self.head, now, &Err(ActError::invalid_result(problem)))
     }
 
     fn send_to_slow_reader(

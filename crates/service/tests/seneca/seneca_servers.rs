@@ -153,7 +153,7 @@ fn an_error_keeps_its_code() {
         for what in [json!(5), json!("text"), json!(true)] {
             let result = ours.act::<Value>(("role:api,cmd:same", json!({ "what": what })));
             assert!(
-                matches!(result, Err(ActError::InvalidResult(_))),
+                matches!(result, Err(ActError::InvalidResult { .. })),
                 "{version} {what}: {result:?}"
             );
         }

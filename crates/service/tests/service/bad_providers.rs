@@ -103,7 +103,7 @@ fn every_answer_is_a_result_or_an_error_of_its_call() {
     assert_eq!(fake.connections(), 1, "no answer closes the connection");
     let deep = "[".repeat(100_000) + &"]".repeat(100_000);
     let result = act(&format!(r#"{{"id":ID,"kind":"res","res":{deep}}}"#));
-    assert!(matches!(result, Err(ActError::InvalidResult(_))), "{result:?}");
+    assert!(matches!(result, Err(ActError::InvalidResult { .. })), "{result:?}");
     // Answers without a pending call do not close it either.
     assert_eq!(
         act("{\"id\":\"other/1\",\"kind\":\"res\"}\n{\"id\":ID,\"kind\":\"res\"}\n\
@@ -184,7 +184,7 @@ fn an_answer_that_is_too_long_or_too_slow_is_not_waited_for() {
         match bytes {
             10 => assert_eq!(by(&result.unwrap()), "xxxxxxxxxx"),
             _ => assert!(
-                matches!(&result, Err(ActError::InvalidResult(problem))
+                matches!(&result, Err(ActError::InvalidResult { problem, .. })
                     if problem.contains("message_bytes")),
                 "{result:?}"
             ),

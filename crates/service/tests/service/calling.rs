@@ -50,7 +50,7 @@ fn every_form_of_a_message_is_the_same_call() {
         let pattern: Pattern = text.parse().unwrap();
         let found = service.act::<Value>(&pattern);
         assert!(
-            matches!(found, Err(ActError::InvalidMessage(_))),
+            matches!(found, Err(ActError::InvalidMessage { .. })),
             "the values of a pattern are strings: {found:?}"
         );
         // If both contain a key, the value in the text wins.
@@ -58,13 +58,22 @@ fn every_form_of_a_message_is_the_same_call() {
         assert_eq!(sum, Sum { result: 43 });
     }
     for wrong in [json!([1]), json!("role:api"), json!(null)] {
-        assert!(matches!(caller.act::<Value>(&wrong), Err(ActError::InvalidMessage(_))), "{wrong}");
         assert!(
-            matches!(caller.act::<Value>(("role:api", &wrong)), Err(ActError::InvalidMessage(_))),
+            matches!(caller.act::<Value>(&wrong), Err(ActError::InvalidMessage { .. })),
+            "{wrong}"
+        );
+        assert!(
+            matches!(
+                caller.act::<Value>(("role:api", &wrong)),
+                Err(ActError::InvalidMessage { .. })
+            ),
             "{wrong}"
         );
     }
-    assert!(matches!(caller.act::<Value>("role:api,,cmd:add"), Err(ActError::InvalidMessage(_))));
+    assert!(matches!(
+        caller.act::<Value>("role:api,,cmd:add"),
+        Err(ActError::InvalidMessage { .. })
+    ));
 }
 
 #[test]
@@ -219,11 +228,14 @@ fn results_are_objects_arrays_or_nothing() {
         assert_eq!(act("null"), Ok(json!(null)));
         for cmd in ["number", "zero", "text", "true", "false"] {
             let error = act(cmd).unwrap_err();
-            assert!(matches!(error, ActError::InvalidResult(_)), "{cmd}: {error}");
+            assert!(matches!(error, ActError::InvalidResult { .. }), "{cmd}: {error}");
             assert_eq!(error.code(), "result_not_objarr");
         }
         // The result does not have the type that the caller expects.
-        assert!(matches!(service.act::<Sum>("a:1,cmd:object"), Err(ActError::InvalidResult(_))));
+        assert!(matches!(
+            service.act::<Sum>("a:1,cmd:object"),
+            Err(ActError::InvalidResult { .. })
+        ));
         assert_eq!(service.act::<Vec<Value>>("a:1,cmd:array").unwrap().len(), 2);
         assert_eq!(service.act::<()>("a:1,cmd:'null'"), Ok(()));
     }
@@ -287,7 +299,7 @@ fn a_message_that_the_handler_cannot_read_is_the_callers_error() {
     for service in [&caller, &provider] {
         let error = service.act::<Sum>("role:api,cmd:add,left:2").unwrap_err();
         assert!(
-            matches!(&error, ActError::InvalidMessage(problem) if problem.contains("right")),
+            matches!(&error, ActError::InvalidMessage { problem, .. } if problem.contains("right")),
             "{error}"
         );
         assert!(service.act::<Sum>("role:api,cmd:add,left:2,right:x").is_err());
@@ -354,7 +366,7 @@ fn a_default_is_returned_if_no_service_offers_the_action() {
             "role:none,default$:1",
             "role:api,cmd:add,left:1,right:1,default$:x",
         ] {
-            assert!(matches!(act(wrong), Err(ActError::InvalidMessage(_))), "{wrong}");
+            assert!(matches!(act(wrong), Err(ActError::InvalidMessage { .. })), "{wrong}");
         }
         // A default does not apply if the action fails.
         assert!(act("role:api,cmd:add,default$:{a:1}").is_err());

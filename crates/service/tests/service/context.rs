@@ -108,7 +108,7 @@ fn a_handler_passes_a_call_on_to_the_next_best_action() {
     });
     let error = caller.call("a:1").prior().send::<Value>().unwrap_err();
     assert!(
-        matches!(&error, ActError::InvalidMessage(problem) if problem.contains("prior")),
+        matches!(&error, ActError::InvalidMessage { problem, .. } if problem.contains("prior")),
         "{error}"
     );
     [one, two].iter().for_each(Service::close);
@@ -220,4 +220,14 @@ fn the_fields_of_an_error_arrive() {
         (&answer["error"]["status"], &answer["error"]["data"]),
         (&own["status"], &own["data"])
     );
+}
+
+#[test]
+fn deserialized_options_cannot_route_around_an_action() {
+    let hidden =
+        json!({"skip": ["a:1"], "at_least": "a:1", "for_call": 1, "worker": 1, "transaction": "t"});
+    for (name, value) in hidden.as_object().unwrap() {
+        let error = serde_json::from_value::<CallOptions>(json!({name: value})).unwrap_err();
+        assert!(error.to_string().contains("unknown field"), "{error}");
+    }
 }

@@ -321,13 +321,13 @@ fn the_reserved_key_of_serde_json_is_refused() {
     for pattern in ["a:1", "here:1"] {
         let error = caller.act::<Value>((pattern, json!({"b": [{ name: "[1]" }]}))).unwrap_err();
         assert!(
-            matches!(&error, ActError::InvalidMessage(problem) if problem.contains(name)),
+            matches!(&error, ActError::InvalidMessage { problem, .. } if problem.contains(name)),
             "{error}"
         );
     }
     let error = caller.act::<Value>("give:1").unwrap_err();
     assert!(
-        matches!(&error, ActError::InvalidResult(problem) if problem.contains(name)),
+        matches!(&error, ActError::InvalidResult { problem, .. } if problem.contains(name)),
         "{error}"
     );
     // Each level doubles the length, which gives about twenty levels.

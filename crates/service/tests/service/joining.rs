@@ -23,7 +23,7 @@ fn only_calls_that_depend_on_other_members_wait_for_an_overdue_join() {
         call("cmd:here").to("other").send::<Value>().unwrap_err(),
         call("cmd:here").tell_all().unwrap_err(),
     ] {
-        assert!(matches!(error, ActError::NotJoined(_)) && error.is_not_run(), "{error}");
+        assert!(matches!(error, ActError::NotJoined { .. }) && error.is_not_run(), "{error}");
     }
 }
 
@@ -38,7 +38,7 @@ fn local_action_does_not_answer_before_the_cluster_is_known() {
     let call = |timeout| general.call("cmd:tax,country:de").timeout(timeout).send::<Value>();
     std::thread::scope(|scope| {
         let patient = scope.spawn(|| call(LONG));
-        assert!(matches!(call(Duration::from_millis(50)), Err(ActError::NotJoined(_))));
+        assert!(matches!(call(Duration::from_millis(50)), Err(ActError::NotJoined { .. })));
         general.node().join([specific.node().addr()], LONG).unwrap();
         assert_eq!(by(&patient.join().unwrap().unwrap()), "specific");
     });

@@ -57,7 +57,7 @@ fn a_call_takes_no_longer_than_its_timeout() {
         timed_out(&caller.call(message).shard("key").send(), ms(150));
         for wrong in [json!("x"), json!(-1), json!(1e300), json!([1])] {
             let result = caller.act::<Value>(format!("{message},timeout$:{wrong}"));
-            assert!(matches!(result, Err(ActError::InvalidMessage(_))), "{wrong}: {result:?}");
+            assert!(matches!(result, Err(ActError::InvalidMessage { .. })), "{wrong}: {result:?}");
         }
     }
     gate.open();

@@ -165,7 +165,7 @@ fn a_message_that_a_closed_inbox_never_read_is_counted() {
     drop(inbox);
     until("it is counted", || refused(&provider.stats(), "message_dropped") == 1);
     let sharded = caller.call("a:1").shard("key").act_all::<Value>();
-    assert!(matches!(sharded, Err(ActError::InvalidMessage(_))));
+    assert!(matches!(sharded, Err(ActError::InvalidMessage { .. })));
 }
 
 #[test]
@@ -181,6 +181,6 @@ fn answers_that_are_too_long_together_fail_one_by_one() {
         caller.call(json!({"a": 1, "text": "x".repeat(4_000)})).act_all::<Value>().unwrap()
     });
     let errors: Vec<_> = answers.iter().filter_map(|it| it.result.as_ref().err()).collect();
-    assert!(matches!(errors[..], [ActError::InvalidResult(_)]), "{errors:?}");
+    assert!(matches!(errors[..], [ActError::InvalidResult { .. }]), "{errors:?}");
     assert_eq!(answers.len(), 3);
 }

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use grapevine_cluster::internals::Instant;
-use grapevine_cluster::{Delivery, Error, Message, Subscription, Topic};
+use grapevine_cluster::{Delivery, Error, Subscription, Topic, TopicMessage};
 
 use crate::checker::{Checks, Rule};
 use crate::torture::coverage::Operation;
@@ -163,7 +163,7 @@ impl Run<'_> {
         }
     }
 
-    fn check_message(&mut self, id: usize, topic: usize, message: &Message) {
+    fn check_message(&mut self, id: usize, topic: usize, message: &TopicMessage) {
         let is_genuine = |number: &usize| {
             self.publications.get(*number).is_some_and(|sent| {
                 let publisher = &self.processes[sent.publisher];
@@ -173,7 +173,7 @@ impl Run<'_> {
             })
         };
         let Some(number) = number_of(&message.value).filter(is_genuine) else {
-            let Message { peer, name, value, .. } = message;
+            let TopicMessage { peer, name, value, .. } = message;
             let problem = format!("{name} at {peer} hasn't published {:.20}", value.to_string());
             return self.check(Rule::MessagesArriveInOrder, id, Some(problem));
         };

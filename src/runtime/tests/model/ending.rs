@@ -44,7 +44,7 @@ fn failed_thread_start_ends_the_threads_before_it() {
         for before in 0..3 {
             let socket = Net::default().bind(1);
             refuse_after(before);
-            assert!(matches!(start_with(&socket, settings()), Err(Error::Thread(_))));
+            assert!(matches!(start_with(&socket, settings()), Err(Error::Thread { .. })));
             assert_eq!(node_threads(), [""; 0]);
             assert_eq!(Arc::strong_count(&socket), 1);
         }
@@ -159,10 +159,10 @@ fn panic_in_a_thread_stops_the_node_and_is_reported() {
             let ended_at = elapsed();
             assert_eq!(events.recv(), None);
             assert!(
-                matches!(node.ensure_running(), Err(Error::ThreadPanicked(name)) if name == reported)
+                matches!(node.ensure_running(), Err(Error::ThreadPanicked { thread: name }) if name == reported)
             );
-            assert!(matches!(node.set("a", &1), Err(Error::ThreadPanicked(_))));
-            assert!(matches!(node.leave(secs(1)), Err(Error::ThreadPanicked(_))));
+            assert!(matches!(node.set("a", &1), Err(Error::ThreadPanicked { .. })));
+            assert!(matches!(node.leave(secs(1)), Err(Error::ThreadPanicked { .. })));
             assert!(!waiter.join().unwrap());
             drop(node);
             assert_eq!(node_threads(), [""; 0]);

@@ -127,7 +127,9 @@ fn stop_is_reported_with_the_same_reason_everywhere() {
             ref other => panic!("{other:?}"),
         };
         match (runtime.check_running(), reported) {
-            (Err(Error::ThreadPanicked(name)), Some(reported)) => assert_eq!(name, reported),
+            (Err(Error::ThreadPanicked { thread: name }), Some(reported)) => {
+                assert_eq!(name, reported)
+            }
             (Err(Error::Stopped), None) => {}
             different => panic!("{different:?}"),
         }

@@ -350,7 +350,7 @@ fn is_own(node: &Node, name: Option<Name>) -> bool {
 /// Returns the peer with this name or address, or this node if no name is given.
 fn whose(node: &Node, name: Option<Name>) -> Result<PeerAddr, ReplyError> {
     let Some(name) = name else { return Ok(node.addr()) };
-    Ok(node.member(&name).ok_or(Error::UnknownPeer(name))?.peer)
+    Ok(node.member(&name).ok_or(Error::unknown_peer(name))?.peer)
 }
 
 fn not_found(peer: PeerAddr, key: &str) -> ReplyError {

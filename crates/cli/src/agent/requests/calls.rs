@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use crate::agent::running::Agent;
 use crate::agent::state::resume::SETTLE_TIME;
-use crate::protocol::{Fields, RESTORE_TIME, Reply, ReplyError, fields_of};
+use crate::protocol::{Fields, RESTORE_TIME, Reply, ReplyError, bad_fields, fields_of};
 
 /// The minimum pause before retrying a call whose action wasn't found.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -56,9 +56,10 @@ impl Act {
         let Subject { message, data, deadline_ms } = fields_of(request, subject)?;
         if let Some(custom) = options.get("custom") {
             service::json::check_exact(custom.get())
-                .map_err(|problem| ActError::InvalidMessage(problem.to_owned()))?;
+                .map_err(|problem| ActError::invalid_message(problem.to_owned()))?;
         }
-        let options = fields_of(request, options)?;
+        let options =
+            CallOptions::with_routing(options).map_err(|error| bad_fields(request, &error))?;
         let pattern: String =
             serde_json::from_str(message.get()).unwrap_or_else(|_| message.to_string());
         let message = service::message(&pattern, data.as_deref().map(RawValue::get))?;

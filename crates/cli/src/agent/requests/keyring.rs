@@ -158,11 +158,11 @@ fn off(held: &mut Option<Keyring>) -> Result<(), Error> {
                 "encryption is `{step}`, so other nodes may still encrypt; change it {first} on \
                  all nodes before `off`"
             );
-            Err(Error::Keyring(problem))
+            Err(Error::keyring(problem))
         }
     }
 }
 
 fn of_node(held: &mut Option<Keyring>) -> Result<&mut Keyring, Error> {
-    held.as_mut().ok_or_else(|| Error::Keyring("this node has no keys; add one first".to_owned()))
+    held.as_mut().ok_or_else(|| Error::keyring("this node has no keys; add one first".to_owned()))
 }

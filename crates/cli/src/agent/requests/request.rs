@@ -194,7 +194,7 @@ impl RequestLine {
     fn refuse_unless_call(mut self) -> RequestLine {
         if !self.is_call && self.replies_to.is_none() {
             self.request =
-                Err(grapevine_cluster::Error::Encode(json::LONE_SURROGATE.to_owned()).into());
+                Err(grapevine_cluster::Error::encode(json::LONE_SURROGATE.to_owned()).into());
         }
         self
     }

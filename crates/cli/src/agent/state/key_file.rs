@@ -4,7 +4,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use grapevine_cluster::keyring::{KeyFile, Keyring, SecretKey};
-use grapevine_cluster::{Error, KeyFileWatch, Node};
+use grapevine_cluster::support::KeyFileWatch;
+use grapevine_cluster::{Error, Node};
 
 use crate::failure::Failure;
 use crate::protocol::{Reply, ReplyError};

@@ -31,7 +31,7 @@ fn late_answer_is_not_taken_for_that_of_the_next_ping() {
 fn ping_says_why_it_failed() {
     let sim = checked_sim(1);
     let nodes = cluster(&sim, 2);
-    assert!(matches!(nodes[0].ping("nobody", secs(1)), Err(Error::UnknownPeer(_))));
+    assert!(matches!(nodes[0].ping("nobody", secs(1)), Err(Error::UnknownPeer { .. })));
     nodes[1].stop();
     let began = sim.elapsed();
     let error = nodes[0].ping("m1", secs(2)).unwrap_err();

@@ -263,7 +263,7 @@ fn newcomer_on_the_callers_side_does_not_confirm_a_join() {
         sim.cut(&[nodes[0].addr(), near.addr()], &[nodes[1].addr(), far.addr()]);
         // The seed still counts as alive, but the caller can't learn about `far`.
         let joined = nodes[0].join([nodes[1].addr()], ms(10_000));
-        assert!(matches!(joined, Err(Error::NotJoined(_))), "{joined:?}");
+        assert!(matches!(joined, Err(Error::NotJoined { .. })), "{joined:?}");
     });
 }
 
