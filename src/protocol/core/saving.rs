@@ -5,6 +5,7 @@ use std::{fmt, io};
 
 use crate::error::Error;
 use crate::instant::Instant;
+use crate::member::MemberState;
 use crate::protocol::context::output::Output;
 use crate::protocol::context::symptoms::{LONG_WAIT, Symptom};
 use crate::protocol::core::Core;
@@ -79,6 +80,9 @@ impl Core {
             let text = if self.members().is_empty() {
                 "no member has taken over the shared keys, so they are lost; set `data_dir` to \
                  keep them when all members stop"
+            } else if self.members().in_state(MemberState::Left).len() == self.members().len() {
+                "no member has taken over the shared keys, because all others have left, so \
+                 whatever they haven't saved is lost; set `data_dir` to keep the keys"
             } else {
                 "no member has taken over the shared keys from this node, which has no `data_dir`; \
                  other members' copies may lack the latest writes, which are then lost"
