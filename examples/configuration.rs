@@ -9,7 +9,7 @@
 
 use std::{env, error::Error, io, thread, time::Duration};
 
-use grapevine_cluster::{Change, Node, SharedKeys};
+use grapevine_cluster::{Change, Node};
 
 fn main() -> Result<(), Box<dyn Error>> {
     env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
@@ -17,7 +17,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let [bind, seeds @ ..] = &args[..] else { return Err("usage: BIND [SEED]".into()) };
     // Add `.data_dir(...)` to keep the settings even if every member stops.
     let node = Node::builder().bind(bind).seeds(seeds).start()?;
-    let settings = SharedKeys::new(&node)?;
+    let settings = node.shared();
 
     let changes = settings.watch("config/");
     thread::spawn(move || {

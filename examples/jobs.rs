@@ -112,11 +112,11 @@ impl Worker {
         let was_frozen = now - self.last_vote > VOTE_TTL;
         let may_work = !was_frozen && self.has_majority();
         let accepts = may_work && !self.is_draining && now - self.started >= PROBATION;
-        self.node.set(ACCEPTS, &accepts)?;
+        self.node.set(ACCEPTS, accepts)?;
         self.vote(now)?;
 
         let me = self.node.addr();
-        let takers = self.node.candidates(&MemberFilter::alive().with_value(ACCEPTS, &true));
+        let takers = self.node.candidates(MemberFilter::alive().with_value(ACCEPTS, true));
         let is_mine = |job: &String| takers.owners(job, 1) == [me] && all.contains(job);
         for job in all.iter().filter(|job| is_mine(job)) {
             self.claims.entry(job.clone()).or_insert(Claim::Waiting { since: now });
@@ -124,10 +124,11 @@ impl Worker {
 
         let rivals = self.claims_of_others();
         for (job, claim) in &mut self.claims {
-            if let Claim::Ready { last_mine } | Claim::Running { last_mine } = claim
-                && is_mine(job)
-            {
-                *last_mine = now;
+            match claim {
+                Claim::Ready { last_mine } | Claim::Running { last_mine } if is_mine(job) => {
+                    *last_mine = now;
+                }
+                _ => {}
             }
             let may_run = may_work && all.contains(job);
             *claim = match *claim {
@@ -156,7 +157,7 @@ impl Worker {
             if let Claim::Released = claim {
                 self.node.delete(&key)?;
             } else {
-                self.node.set(&key, &!matches!(claim, Claim::Waiting { .. }))?;
+                self.node.set(&key, !matches!(claim, Claim::Waiting { .. }))?;
             }
         }
         self.claims.retain(|_, claim| !matches!(claim, Claim::Released));
@@ -165,7 +166,7 @@ impl Worker {
 
     fn vote(&mut self, now: Duration) -> Result<(), Error> {
         if now - self.last_vote >= VOTE_TTL / 5 {
-            let workers = self.node.candidates(&MemberFilter::alive().with_key(ACCEPTS));
+            let workers = self.node.candidates(MemberFilter::alive().with_key(ACCEPTS));
             let votes: Vec<PeerAddr> = workers.iter().collect();
             self.node.set_with(VOTES, &votes, SetOptions::new().ttl(VOTE_TTL))?;
             self.last_vote = now;

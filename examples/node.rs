@@ -34,7 +34,7 @@ fn run() -> Result<(), Box<dyn error::Error>> {
             }
             ["get"] => print_entries(&node),
             ["peers"] => {
-                for member in node.members(&MemberFilter::all().without_self()) {
+                for member in node.members(MemberFilter::all().without_self()) {
                     println!("{} {}", member.peer, member.state);
                 }
             }

@@ -7,7 +7,7 @@
 
 use std::{env, error::Error, io, thread, time::Duration};
 
-use grapevine_cluster::{Change, Node, SharedKeys};
+use grapevine_cluster::{Change, Node};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -22,12 +22,12 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     // Join the cluster.
     let node = Node::builder().name(name).bind(address).seeds(seeds).start()?;
-    let settings = SharedKeys::new(&node)?;
+    let settings = node.shared();
     node.wait_joined(TIMEOUT)?;
     println!("{name} joined on {}", node.addr());
 
     // Announce our service, and keep track of everyone who offers it.
-    node.set("service/web", &format!("http://{name}:8080"))?;
+    node.set("service/web", format!("http://{name}:8080"))?;
     let services = node.watch("service/");
     thread::spawn(move || {
         for change in services.iter() {

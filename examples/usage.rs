@@ -70,7 +70,7 @@ impl Usage {
     /// Waits for the join, because the counts are unknown until then. `now` is the Unix time.
     pub fn new(node: &Node, limit: u64, window_secs: u64, now: Duration) -> Result<Usage, Error> {
         node.wait_joined(Duration::from_secs(60))?;
-        let shared = SharedKeys::new(node)?;
+        let shared = node.shared();
         let writer = format!("{}-{}", node.addr(), node.generation());
         let mut usage =
             Usage { shared, writer, limit, window_secs, window: Window::default(), watch: None };
@@ -114,10 +114,9 @@ impl Usage {
         let window = &mut self.window;
         let own_prefix = format!("usage/{}/{}/", window.end, self.writer);
         for change in self.watch.iter().flat_map(Watch::try_iter) {
-            if let Change::Added(entry) | Change::Updated(entry) = change
-                && !entry.key.starts_with(&own_prefix)
-            {
-                window.merge(&entry);
+            let is_own = change.entry().key.starts_with(&own_prefix);
+            if !is_own && !matches!(change, Change::Removed(_)) {
+                window.merge(change.entry());
             }
         }
 

@@ -33,7 +33,7 @@
 //! ```
 //! # let node = grapevine_cluster::Node::builder().start()?;
 //! node.set("service/web", "10.0.0.7:80")?;
-//! node.set("load", &0.7)?;
+//! node.set("load", 0.7)?;
 //! node.delete("load")?;
 //! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
@@ -45,18 +45,16 @@
 //! # let node = grapevine_cluster::Node::builder().start()?;
 //!
 //! node.set_with("job/import", "running", SetOptions::new().ttl(Duration::from_secs(30)))?;
-//! node.update(Update::new().set("db/host", "10.0.0.7").set("db/port", &5432))?;
+//! node.update(Update::new().set("db/host", "10.0.0.7").set("db/port", 5432))?;
 //! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
 //!
 //! # 4. Read a member's value
 //! Reads never touch the network, because every node has a copy of every map.
 //! ```
-//! # let node = grapevine_cluster::Node::builder().name("db").initial("port", &5432).start()?;
-//! if let Some(value) = node.get("db", "port") {
-//!     let port: u16 = value.decode()?;
-//! #   assert_eq!(port, 5432);
-//! }
+//! # let node = grapevine_cluster::Node::builder().name("db").initial("port", 5432).start()?;
+//! let port: Option<u16> = node.get("db", "port")?; // a wrong type is an error
+//! # assert_eq!(port, Some(5432));
 //! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
 //!
@@ -96,7 +94,7 @@
 //! use grapevine_cluster::MemberFilter;
 //! # let node = grapevine_cluster::Node::builder().start()?;
 //!
-//! for member in node.members(&MemberFilter::alive().with_value("role", "web")) {
+//! for member in node.members(MemberFilter::alive().with_value("role", "web")) {
 //!     println!("{} has been up for {:?}", member.name, member.since);
 //! }
 //! # Ok::<(), grapevine_cluster::Error>(())

@@ -39,14 +39,25 @@ impl PeerAddr {
     /// Sorts before every member.
     pub(crate) const LOWEST: PeerAddr = PeerAddr { ip_high: 0, ip_low: 0, port: 0 };
 
-    /// Returns the address and port. An IPv4-mapped IPv6 address is returned as IPv4.
+    /// Returns the IP address. An IPv4-mapped IPv6 address is returned as IPv4.
+    pub fn ip(&self) -> IpAddr {
+        Ipv6Addr::from(self.ip_bits()).to_canonical()
+    }
+
+    /// Returns the gossip port.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// The same as `SocketAddr::from`, for chains of calls in our crates. Not public API.
+    #[doc(hidden)]
     pub fn socket_addr(&self) -> SocketAddr {
-        SocketAddr::new(Ipv6Addr::from(self.ip()).to_canonical(), self.port)
+        SocketAddr::new(self.ip(), self.port)
     }
 
     /// Explains why this address is unusable for a member, or returns `None` if it is fine.
     pub(crate) fn unreachable_because(&self) -> Option<&'static str> {
-        let ip = self.socket_addr().ip();
+        let ip = self.ip();
         if self.port == 0 {
             return Some("the port is 0");
         }
@@ -67,7 +78,7 @@ impl PeerAddr {
     /// The encoding in datagrams: 6 bytes for IPv4, 18 for IPv6.
     pub(crate) fn to_wire(self) -> PeerBytes {
         let mut bytes = [0; 18];
-        bytes[..16].copy_from_slice(&self.ip().to_be_bytes());
+        bytes[..16].copy_from_slice(&self.ip_bits().to_be_bytes());
         bytes[16..].copy_from_slice(&self.port.to_be_bytes());
         PeerBytes { bytes, start: if self.is_ipv4() { 12 } else { 0 } }
     }
@@ -86,7 +97,7 @@ impl PeerAddr {
 
     /// The XOR of the last four bytes of two encoded addresses. `None` if earlier bytes differ.
     pub(crate) fn difference(self, other: PeerAddr) -> Option<u32> {
-        let ip = u16::try_from(self.ip() ^ other.ip()).ok()?;
+        let ip = u16::try_from(self.ip_bits() ^ other.ip_bits()).ok()?;
         Some(u32::from(ip) << 16 | u32::from(self.port ^ other.port))
     }
 
@@ -96,7 +107,7 @@ impl PeerAddr {
         PeerAddr { ip_low, port: self.port ^ difference as u16, ..self }
     }
 
-    fn ip(self) -> u128 {
+    fn ip_bits(self) -> u128 {
         u128::from(self.ip_high) << 64 | u128::from(self.ip_low)
     }
 
@@ -116,6 +127,12 @@ impl std::ops::Deref for PeerBytes {
 
     fn deref(&self) -> &[u8] {
         &self.bytes[self.start..]
+    }
+}
+
+impl From<PeerAddr> for SocketAddr {
+    fn from(peer: PeerAddr) -> SocketAddr {
+        peer.socket_addr()
     }
 }
 
@@ -176,7 +193,7 @@ impl<'de> Deserialize<'de> for PeerAddr {
 /// ```
 /// let node = grapevine_cluster::Node::builder().name("web-1").initial("role", "web").start()?;
 /// assert_eq!(node.name(), "web-1");
-/// assert_eq!(node.get("web-1", "role"), node.get(node.addr(), "role"));
+/// assert_eq!(node.entry("web-1", "role"), node.entry(node.addr(), "role"));
 /// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -314,6 +331,18 @@ impl PartialEq<&str> for Name {
             Form::Address(peer) => text.parse() == Ok(*peer),
             Form::Given(given) => **given == **text,
         }
+    }
+}
+
+impl PartialEq<str> for Name {
+    fn eq(&self, text: &str) -> bool {
+        *self == text
+    }
+}
+
+impl PartialEq<String> for Name {
+    fn eq(&self, text: &String) -> bool {
+        *self == text.as_str()
     }
 }
 

@@ -158,9 +158,9 @@ impl Value {
     }
 }
 
-/// Anything you can store under a key: a reference to a type that implements [`Serialize`], or a
-/// [`Value`], which is already encoded.
-#[diagnostic::on_unimplemented(note = "pass a reference to the value, such as `&42` or `&config`")]
+/// Anything you can store under a key: a number, a `bool`, a `String`, a reference to any type that
+/// implements [`Serialize`], or a [`Value`], which is already encoded.
+#[diagnostic::on_unimplemented(note = "pass a reference to the value, such as `&config`")]
 pub trait IntoValue {
     /// Encodes the value, unless it is already encoded.
     ///
@@ -174,6 +174,19 @@ impl<T: Serialize + ?Sized> IntoValue for &T {
         Value::encode(self)
     }
 }
+
+macro_rules! by_value {
+    ($($plain:ty)*) => {$(
+        impl IntoValue for $plain {
+            #[inline]
+            fn into_value(self) -> Result<Value, Error> {
+                Value::encode(&self)
+            }
+        }
+    )*};
+}
+
+by_value!(bool String f32 f64 i8 i16 i32 i64 i128 isize u8 u16 u32 u64 u128 usize);
 
 impl IntoValue for Value {
     fn into_value(self) -> Result<Value, Error> {

@@ -50,7 +50,7 @@ fn stop_and_continue(least: Duration) {
     let others: Vec<Node> = (0..2).map(|_| node().seed(first.addr()).start().unwrap()).collect();
     let mut stopped = Stopped::start(&first);
     stopped.says("has 3 alive");
-    let alive = |node: &Node| node.members(&MemberFilter::alive().without_self()).len();
+    let alive = |node: &Node| node.members(MemberFilter::alive().without_self()).len();
     assert!(first.wait_until(LONG, |node| alive(node) == 3));
 
     stopped.signal(Signal::STOP);
@@ -71,7 +71,7 @@ fn stop_and_continue(least: Duration) {
         assert!(
             node.wait_until(LONG, |node| alive(node) == 3),
             "the process did not return: {:?}",
-            node.members(&MemberFilter::all().without_self())
+            node.members(MemberFilter::all().without_self())
         );
     }
 }
@@ -81,8 +81,7 @@ fn be_stopped(seed: &str) {
     let (node, events) =
         node().seed(seed).start_with(|node| Ok(node.subscribe(EventFilter::all()))).unwrap();
     assert!(
-        node.wait_until(LONG, |node| node.members(&MemberFilter::alive().without_self()).len()
-            == 3)
+        node.wait_until(LONG, |node| node.members(MemberFilter::alive().without_self()).len() == 3)
     );
     // The test stops this process as soon as it has read the next line.
     let before = node.stats().pauses;

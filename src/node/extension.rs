@@ -45,7 +45,7 @@ impl Node {
     /// let cache = node.extension("cache").expect("no other extension has this name");
     /// cache.set("10.0.0.7:11211")?;
     ///
-    /// assert!(node.get(node.addr(), "grapevine/cache").is_some());
+    /// assert!(node.entry(node.addr(), "grapevine/cache").is_some());
     /// assert!(node.extension("cache").is_none());
     /// assert!(node.extension("keyring").is_none());
     /// assert!(node.extension("message/count").is_none());

@@ -11,7 +11,7 @@ use crate::value::{IntoValue, Value};
 /// ```
 /// use grapevine_cluster::{MemberFilter, Node};
 ///
-/// let node = Node::builder().initial("role", "web").initial("port", &80).start()?;
+/// let node = Node::builder().initial("role", "web").initial("port", 80).start()?;
 /// let web_servers = MemberFilter::alive().with_value("role", "web").with_key("port");
 /// assert_eq!(node.members(&web_servers).len(), 1);
 /// assert_eq!(node.members(&web_servers.without_self()).len(), 0);

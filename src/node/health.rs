@@ -1,5 +1,7 @@
 //! The health of a node.
 
+use std::fmt;
+
 use serde::Serialize;
 use strum::IntoStaticStr;
 
@@ -7,7 +9,7 @@ use crate::node::Node;
 use crate::protocol::Phase;
 
 /// Whether a node is participating in its cluster, as returned by [`Node::health`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, IntoStaticStr)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
 #[non_exhaustive]
@@ -64,5 +66,11 @@ impl Health {
     /// Returns the lowercase name, such as `joined`.
     pub fn as_str(self) -> &'static str {
         self.into()
+    }
+}
+
+impl fmt::Display for Health {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
     }
 }

@@ -6,7 +6,7 @@ use crate::runtime::subscription::Subscription;
 /// A blocking iterator over a [`Watch`] or a [`Subscription`], which ends when the node stops.
 ///
 /// ```
-/// let node = grapevine_cluster::Node::builder().initial("port", &80).start()?;
+/// let node = grapevine_cluster::Node::builder().initial("port", 80).start()?;
 /// let watch = node.watch("port");
 /// node.stop();
 /// for change in watch {

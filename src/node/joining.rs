@@ -22,10 +22,10 @@ impl Node {
     /// ```
     /// # use grapevine_cluster::Node;
     /// # use std::time::Duration;
-    /// let first = Node::builder().name("db").initial("port", &5432).start()?;
+    /// let first = Node::builder().name("db").initial("port", 5432).start()?;
     /// let second = Node::builder().seed(first.addr()).start()?;
     /// second.wait_joined(Duration::from_secs(10))?;
-    /// assert!(second.get("db", "port").is_some());
+    /// assert_eq!(second.get("db", "port")?, Some(5432));
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///

@@ -30,15 +30,14 @@ impl Node {
     }
 
     /// Subscribes to something in a layer. On a simulated node, the subscription waits on virtual
-    /// time.
-    pub(crate) fn subscribe_to<L: Layer, E: Published>(
+    /// time. If the node has stopped before the layer was added, the subscription has ended.
+    pub(crate) fn subscribe_to<L: Layer, E: Published<Filter: Default>>(
         &self,
         subscribe: impl FnOnce(&mut L) -> Subscription<E>,
     ) -> Subscription<E> {
         let backend = &self.inner.backend;
         let subscription = backend.act(|core, _, _| core.layer_mut().map(subscribe));
-        #[expect(clippy::expect_used, reason = "a handle adds its layer, which is never removed")]
-        let mut subscription = subscription.expect("the node has the layer");
+        let mut subscription = subscription.unwrap_or_else(Subscription::ended);
         subscription.virtual_time = backend.virtual_time();
         subscription
     }

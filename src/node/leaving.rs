@@ -57,7 +57,7 @@ impl Node {
     /// # use std::time::Duration;
     /// let node = Node::builder().start()?;
     /// node.leave(Duration::from_secs(5))?;
-    /// assert!(node.set("a", &1).is_err());
+    /// assert!(node.set("a", 1).is_err());
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///

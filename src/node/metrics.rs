@@ -38,7 +38,7 @@ fn write_paths(text: &mut Text, members: &[Member]) {
 
 fn write(node: &Node) -> String {
     let stats = node.stats();
-    let members = node.members(&MemberFilter::all());
+    let members = node.members(MemberFilter::all());
     let me = members.iter().find(|member| member.is_self);
     let mut text = Text::default();
 

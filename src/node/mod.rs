@@ -80,7 +80,7 @@ use crate::sync::{self, Mutex};
 /// let second = Node::builder().seed(first.addr()).start()?;
 ///
 /// first.set("greeting", "hello")?;
-/// let has_greeting = |node: &Node| node.get(first.addr(), "greeting").is_some();
+/// let has_greeting = |node: &Node| node.entry(first.addr(), "greeting").is_some();
 /// assert!(second.wait_until(Duration::from_secs(10), has_greeting));
 /// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
@@ -243,7 +243,7 @@ impl Node {
     /// use grapevine_cluster::{MemberFilter, MemberState};
     /// # let node = grapevine_cluster::Node::builder().start()?;
     ///
-    /// for member in node.members(&MemberFilter::in_state(MemberState::Failed)) {
+    /// for member in node.members(MemberFilter::in_state(MemberState::Failed)) {
     ///     node.forget(member.peer)?;
     /// }
     /// # Ok::<(), grapevine_cluster::Error>(())

@@ -1,5 +1,6 @@
 //! Methods that assign keys to members.
 
+use std::borrow::Borrow;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -49,7 +50,7 @@ impl Node {
         &self,
         key: impl AsRef<[u8]>,
         count: usize,
-        filter: &MemberFilter,
+        filter: impl Borrow<MemberFilter>,
     ) -> Vec<PeerAddr> {
         self.candidates(filter).owners(key, count)
     }
@@ -76,7 +77,7 @@ impl Node {
         &self,
         key: impl AsRef<[u8]>,
         count: usize,
-        filter: &MemberFilter,
+        filter: impl Borrow<MemberFilter>,
     ) -> Vec<PeerAddr> {
         self.candidates(filter).spread_owners(key, count)
     }
@@ -88,13 +89,14 @@ impl Node {
     ///
     /// let node = Node::builder().initial("role", "cache").start()?;
     /// node.wait_joined(std::time::Duration::from_secs(10))?;
-    /// let caches = node.candidates(&MemberFilter::alive().with_value("role", "cache"));
+    /// let caches = node.candidates(MemberFilter::alive().with_value("role", "cache"));
     /// for key in ["user/17", "user/18"] {
     ///     println!("{key} is on {:?}, one of {} members", caches.owners(key, 1), caches.len());
     /// }
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
-    pub fn candidates(&self, filter: &MemberFilter) -> Candidates {
+    pub fn candidates(&self, filter: impl Borrow<MemberFilter>) -> Candidates {
+        let filter = filter.borrow();
         self.warn_if_joining();
         let mut candidates = Vec::new();
         self.inner.backend.read_in_turn(|core, now| {

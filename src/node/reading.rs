@@ -1,5 +1,10 @@
 //! Reading members and their maps.
 
+use std::borrow::Borrow;
+
+use serde::de::DeserializeOwned;
+
+use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{Member, Name, PeerAddr};
 use crate::node::Node;
@@ -22,14 +27,14 @@ use crate::value::{RESERVED_PREFIX, Value};
 /// different times, so that a large search doesn't block writers or gossip. Reserved keys, which
 /// start with `grapevine/`, are only listed if you ask for that prefix.
 impl Node {
-    /// Returns the value of a member's key, or `None` if the member or the key is unknown.
+    /// Returns the value of a member's key as a `T`, or `None` if the member or the key is unknown.
     ///
     /// ```
     /// # use grapevine_cluster::Node;
-    /// let node = Node::builder().name("web-1").initial("load", &0.7).start()?;
-    /// if let Some(load) = node.get("web-1", "load") {
-    ///     assert_eq!(load.decode::<f64>()?, 0.7);
-    /// }
+    /// let node = Node::builder().name("web-1").initial("load", 0.7).start()?;
+    /// assert_eq!(node.get("web-1", "load")?, Some(0.7));
+    /// assert_eq!(node.get::<f64>("web-1", "heat")?, None);
+    /// assert!(node.get::<bool>("web-1", "load").is_err());
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
@@ -37,13 +42,27 @@ impl Node {
     /// [`Node::entry`] marks them as `stale`. If the member starts with an empty map, they
     /// disappear immediately, so use [`Builder::initial`](crate::node::builder::Builder::initial)
     /// for keys that must stay visible across a restart.
-    pub fn get(&self, member: impl Into<Name>, key: &str) -> Option<Value> {
+    ///
+    /// # Errors
+    /// Returns [`Error::Decode`] if the value isn't a valid `T`. The error includes the key.
+    pub fn get<T: DeserializeOwned>(
+        &self,
+        member: impl Into<Name>,
+        key: &str,
+    ) -> Result<Option<T>, Error> {
+        let decoded = self.value(member, key).map(|value| value.decode());
+        decoded.transpose().map_err(|error| error.with_key(key))
+    }
+
+    /// The value of [`Node::entry`], without the cost of the rest. Not public API.
+    #[doc(hidden)]
+    pub fn value(&self, member: impl Into<Name>, key: &str) -> Option<Value> {
         self.read_map(member.into(), key, |core, now, peer| {
             core.map(peer)?.get(key)?.readable(now).cloned()
         })
     }
 
-    /// Like [`Node::get`], but also returns the version and the TTL.
+    /// Like [`Node::get`], but returns the encoded value with its version and TTL.
     pub fn entry(&self, member: impl Into<Name>, key: &str) -> Option<Entry> {
         self.read_map(member.into(), key, |core, now, peer| Entry::read(core, now, peer, key))
     }
@@ -82,7 +101,7 @@ impl Node {
     /// # use grapevine_cluster::Node;
     /// let node = Node::builder().start()?;
     /// node.set("service/web", "10.0.0.1:80")?;
-    /// node.set("load", &0.7)?;
+    /// node.set("load", 0.7)?;
     /// let found = node.find("service/");
     /// assert_eq!(found.len(), 1);
     /// assert_eq!(&*found[0].key, "service/web");
@@ -120,13 +139,13 @@ impl Node {
     /// use grapevine_cluster::{MemberFilter, Node};
     ///
     /// let node = Node::builder().start()?;
-    /// for member in node.members(&MemberFilter::all()) {
+    /// for member in node.members(MemberFilter::all()) {
     ///     println!("{} is {} and has {} keys", member.name, member.state, member.keys);
     /// }
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
-    pub fn members(&self, filter: &MemberFilter) -> Vec<Member> {
-        self.read_selected(filter, Core::peer)
+    pub fn members(&self, filter: impl Borrow<MemberFilter>) -> Vec<Member> {
+        self.read_selected(filter.borrow(), Core::peer)
     }
 
     /// Like [`Node::members`], but also returns each member's entries with this key prefix.
@@ -138,17 +157,17 @@ impl Node {
     /// use grapevine_cluster::{MemberFilter, Node};
     ///
     /// let node = Node::builder().initial("shard/7", "ready").start()?;
-    /// for (member, shards) in node.members_with_entries(&MemberFilter::alive(), "shard/") {
+    /// for (member, shards) in node.members_with_entries(MemberFilter::alive(), "shard/") {
     ///     println!("{} serves {} shards", member.name, shards.len());
     /// }
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn members_with_entries(
         &self,
-        filter: &MemberFilter,
+        filter: impl Borrow<MemberFilter>,
         prefix: &str,
     ) -> Vec<(Member, Vec<Entry>)> {
-        let snapshots = self.read_selected(filter, |core, now, peer| {
+        let snapshots = self.read_selected(filter.borrow(), |core, now, peer| {
             Some((core.peer(now, peer)?, MemberSnapshot::of(core, now, peer, prefix)))
         });
         let mut members = Vec::with_capacity(snapshots.len());

@@ -1,5 +1,6 @@
 //! Subscribing to a node's events.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -25,12 +26,13 @@ impl Node {
     ///
     /// let node = Node::builder().start()?;
     /// let events = node.subscribe(EventFilter::all());
-    /// node.set("a", &1)?;
+    /// node.set("a", 1)?;
     /// assert_eq!(events.recv(), Some(Event::Ready));
     /// assert!(matches!(events.recv(), Some(Event::Update { key, .. }) if key == "a"));
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
-    pub fn subscribe(&self, filter: EventFilter) -> Subscription {
+    pub fn subscribe(&self, filter: impl Borrow<EventFilter>) -> Subscription {
+        let filter = filter.borrow().clone();
         if filter.wants_current_state() {
             self.subscribe_with_state(filter)
         } else {

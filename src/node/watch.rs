@@ -38,6 +38,14 @@ pub enum Change<T = Entry> {
     Removed(T),
 }
 
+impl<T> Change<T> {
+    /// Returns the entry that was added, updated or removed.
+    pub fn entry(&self) -> &T {
+        let (Change::Added(entry) | Change::Updated(entry) | Change::Removed(entry)) = self;
+        entry
+    }
+}
+
 /// A stream of changes to the entries under a key prefix.
 ///
 /// Create one with [`Node::watch`] for the entries of live members, or with `SharedKeys::watch` for
@@ -203,7 +211,7 @@ impl<T> Watch<T> {
     ///
     /// let node = Node::builder().start()?;
     /// let services = node.watch("service/");
-    /// let deploys = Topic::new(&node, "deploys")?.subscribe();
+    /// let deploys = node.topic("deploys")?.subscribe();
     /// # node.stop();
     /// loop {
     ///     select! {
@@ -468,8 +476,8 @@ mod tests {
 
         let node = Node::builder().start().unwrap();
         let watch = node.watch("k/").pollable().unwrap();
-        node.set("k/a", &1).unwrap();
-        node.set("k/b", &1).unwrap();
+        node.set("k/a", 1).unwrap();
+        node.set("k/b", 1).unwrap();
         // One thread takes the events, and the event loop finds nothing before it has handled them.
         while watch.events.try_recv().is_ok() {}
         assert_eq!(watch.try_recv(), Err(TryRecvError::Empty));

@@ -13,12 +13,12 @@ impl Node {
     /// This returns immediately, and the change spreads to the other members in the background.
     /// Nothing is sent if the key already has this value and no TTL.
     ///
-    /// `value` is a reference to a type that implements `Serialize`, or a [`Value`].
+    /// Pass a number, a `bool` or a string as it is, and any other serde type by reference.
     ///
     /// ```
     /// let node = grapevine_cluster::Node::builder().start()?;
     /// node.set("service/web", "10.0.0.7:80")?;
-    /// node.set("load", &0.7)?;
+    /// node.set("load", 0.7)?;
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
@@ -41,7 +41,7 @@ impl Node {
     ///
     /// let node = Node::builder().start()?;
     /// node.set_with("job/import", "running", SetOptions::new().ttl(Duration::from_millis(50)))?;
-    /// let is_gone = |node: &Node| node.get(node.addr(), "job/import").is_none();
+    /// let is_gone = |node: &Node| node.entry(node.addr(), "job/import").is_none();
     /// assert!(node.wait_until(Duration::from_secs(5), is_gone));
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
@@ -101,7 +101,7 @@ impl Node {
     /// use grapevine_cluster::{Node, Update};
     ///
     /// let node = Node::builder().start()?;
-    /// let moved = Update::new().set("db/host", "10.0.0.7").set("db/port", &5432);
+    /// let moved = Update::new().set("db/host", "10.0.0.7").set("db/port", 5432);
     /// node.update(moved.delete("db/error"))?;
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
@@ -110,9 +110,9 @@ impl Node {
     /// Returns the same errors as [`Node::set`], or [`Error::UpdateTooLarge`] if the update exceeds
     /// 800 bytes. On error, none of the changes are applied.
     pub fn update(&self, update: Update) -> Result<(), Error> {
-        let Update { changes, error } = update;
-        if let Some(error) = error {
-            return Err(error);
+        let Update { changes, problem } = update;
+        if let Some(problem) = problem {
+            return Err(Error::Encode { problem });
         }
         let changes = changes.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();
         self.write(|core, now, out| core.update(now, changes, out))
@@ -134,7 +134,7 @@ impl Node {
 
 /// Options for writing a key, such as a TTL. With the defaults, [`Node::set_with`] behaves like
 /// [`Node::set`].
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub struct SetOptions {
     pub(crate) ttl: Option<Duration>,
@@ -168,7 +168,7 @@ impl SetOptions {
     /// use grapevine_cluster::{Error, Node, SetOptions};
     ///
     /// let node = Node::builder().start()?;
-    /// match node.set_with("load", &0.7, SetOptions::new().unless_overloaded()) {
+    /// match node.set_with("load", 0.7, SetOptions::new().unless_overloaded()) {
     ///     Err(Error::Overloaded { retry_after, .. }) => println!("retry in {retry_after:?}"),
     ///     other => println!("version {}", other?),
     /// }
@@ -185,12 +185,12 @@ impl SetOptions {
 ///
 /// You can also collect an `Update` from `(key, Option<Value>)` pairs, where `None` deletes the
 /// key.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 #[must_use = "pass it to `Node::update`"]
 pub struct Update {
     changes: BTreeMap<String, Option<Value>>,
-    /// The first value that could not be encoded.
-    error: Option<Error>,
+    /// What was wrong with the first value that could not be encoded.
+    problem: Option<String>,
 }
 
 impl Update {
@@ -205,8 +205,11 @@ impl Update {
             Ok(value) => {
                 self.changes.insert(key.into(), Some(value));
             }
+            Err(Error::Encode { problem }) => {
+                self.problem.get_or_insert(problem);
+            }
             Err(error) => {
-                self.error.get_or_insert(error);
+                self.problem.get_or_insert(error.to_string());
             }
         }
         self
@@ -222,6 +225,6 @@ impl Update {
 impl<K: Into<String>> FromIterator<(K, Option<Value>)> for Update {
     fn from_iter<I: IntoIterator<Item = (K, Option<Value>)>>(changes: I) -> Self {
         let changes = changes.into_iter().map(|(key, value)| (key.into(), value)).collect();
-        Update { changes, error: None }
+        Update { changes, problem: None }
     }
 }

@@ -548,6 +548,14 @@ impl<E> Subscription<E> {
         self.missed.swap(0, Ordering::Relaxed)
     }
 
+    /// Returns a subscription whose source has already stopped.
+    pub(crate) fn ended() -> Self
+    where
+        E: Published<Filter: Default>,
+    {
+        Subscribers::subscribe(&Arc::default(), E::Filter::default(), 1)
+    }
+
     /// Closes the subscription and wakes any threads that are blocked on it.
     pub(crate) fn end(&self) {
         if let Some(subscribers) = self.subscribers.upgrade() {

@@ -29,18 +29,18 @@ use watch::{SharedView, Updates, Watches};
 /// and they outlive their writer.
 ///
 /// ```
-/// use grapevine_cluster::{Node, SharedKeys};
+/// use grapevine_cluster::Node;
 /// use std::time::Duration;
 ///
 /// let timeout = Duration::from_secs(10);
 /// let web = Node::builder().start()?;
-/// let settings = SharedKeys::new(&web)?;
+/// let settings = web.shared();
 ///
 /// let admin = Node::builder().seed(web.addr()).start()?;
-/// SharedKeys::new(&admin)?.set("log_level", "debug")?.wait_replicated(timeout)?;
+/// admin.shared().set("log_level", "debug")?.wait_replicated(timeout)?;
 /// admin.leave(timeout)?;
 ///
-/// assert_eq!(settings.get("log_level").unwrap().as_str(), Some("debug"));
+/// assert_eq!(settings.get("log_level")?, Some("debug".to_owned()));
 /// # Ok::<(), grapevine_cluster::Error>(())
 /// ```
 ///
@@ -104,16 +104,16 @@ pub struct SharedWrite {
     change: u64,
 }
 
-impl SharedKeys {
-    /// Returns a handle to the cluster's shared keys. The handle keeps the node running.
-    ///
-    /// # Errors
-    /// Returns [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
-    pub fn new(node: &Node) -> Result<SharedKeys, Error> {
-        node.add_layer(|maps| Ok(Watches::new(maps)))?;
-        Ok(SharedKeys { node: node.clone() })
+impl Node {
+    /// Returns a handle to the cluster's [shared keys](SharedKeys), which keeps the node running.
+    pub fn shared(&self) -> SharedKeys {
+        // This only fails if the node has stopped, and then its watches end at once.
+        let _ = self.add_layer(|maps| Ok(Watches::new(maps)));
+        SharedKeys { node: self.clone() }
     }
+}
 
+impl SharedKeys {
     /// Blocks until you can rely on reads, or until `timeout` elapses.
     ///
     /// That is normally when the node has joined. But a node that has a saved table in its
@@ -122,11 +122,11 @@ impl SharedKeys {
     /// has joined.
     ///
     /// ```
-    /// # use grapevine_cluster::{Node, SharedKeys};
+    /// # use grapevine_cluster::Node;
     /// # use std::time::Duration;
-    /// let shared = SharedKeys::new(&Node::builder().start()?)?;
+    /// let shared = Node::builder().start()?.shared();
     /// shared.wait_readable(Duration::from_secs(30))?;
-    /// let is_in_maintenance = shared.get("maintenance").is_some();
+    /// let is_in_maintenance = shared.get("maintenance")?.unwrap_or(false);
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
@@ -183,10 +183,10 @@ impl SharedKeys {
     /// Like [`SharedKeys::set`], with options such as a TTL.
     ///
     /// ```
-    /// use grapevine_cluster::{Node, SetOptions, SharedKeys};
+    /// use grapevine_cluster::{Node, SetOptions};
     /// use std::time::Duration;
     ///
-    /// let shared = SharedKeys::new(&Node::builder().start()?)?;
+    /// let shared = Node::builder().start()?.shared();
     /// let one_hour = SetOptions::new().ttl(Duration::from_secs(3600));
     /// shared.set_with("silence/disk-full", "replacing the disk", one_hour)?;
     /// # Ok::<(), grapevine_cluster::Error>(())
@@ -227,9 +227,9 @@ impl SharedKeys {
     /// leave out the keys that have expired since.
     ///
     /// ```
-    /// # use grapevine_cluster::{Node, SharedKeys};
-    /// # let old = SharedKeys::new(&Node::builder().start()?)?;
-    /// # let new = SharedKeys::new(&Node::builder().start()?)?;
+    /// # use grapevine_cluster::Node;
+    /// # let old = Node::builder().start()?.shared();
+    /// # let new = Node::builder().start()?.shared();
     /// old.wait_readable(std::time::Duration::from_secs(10))?;
     /// let backup = old.list("");
     /// new.import(backup.into_iter().map(|entry| (entry.key, entry.value, entry.ttl)))?;
@@ -267,15 +267,25 @@ impl SharedKeys {
         self.write(&[SharedChange { key: key.into(), value: None, ttl: None }], SetOptions::new())
     }
 
-    /// Returns the latest value that this node has seen for `key`.
+    /// Returns the latest value that this node has seen for `key` as a `T`, or `None` if there is
+    /// no such key.
     ///
     /// Reads never wait, so call [`SharedKeys::wait_readable`] first. Until then, a value may be
     /// missing, or be an outdated one from the disk.
-    pub fn get(&self, key: &str) -> Option<Value> {
+    ///
+    /// # Errors
+    /// Returns [`Error::Decode`] if the value isn't a valid `T`. The error includes the key.
+    pub fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Error> {
+        self.entry(key).map(|entry| entry.decode()).transpose()
+    }
+
+    /// The value of [`SharedKeys::entry`]. Not public API.
+    #[doc(hidden)]
+    pub fn value(&self, key: &str) -> Option<Value> {
         self.entry(key).map(|entry| entry.value)
     }
 
-    /// Like [`SharedKeys::get`], but also returns the TTL, the writer and the time of the write.
+    /// Like [`SharedKeys::get`], but returns the encoded value with its TTL, writer and time.
     pub fn entry(&self, key: &str) -> Option<SharedEntry> {
         self.node.warn_if_joining();
         self.node.with_core(|core, now| SharedEntry::read(core, now, key))
@@ -296,9 +306,9 @@ impl SharedKeys {
     /// change. If a key changes faster than you read, you get only its latest value.
     ///
     /// ```no_run
-    /// use grapevine_cluster::{Change, Node, SharedKeys};
+    /// use grapevine_cluster::{Change, Node};
     ///
-    /// let shared = SharedKeys::new(&Node::builder().start()?)?;
+    /// let shared = Node::builder().start()?.shared();
     /// for change in shared.watch("config/").iter() {
     ///     match change {
     ///         Change::Added(it) | Change::Updated(it) => println!("{} is {}", it.key, it.value),

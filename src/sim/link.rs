@@ -211,7 +211,7 @@ mod tests {
         sim.set_links(shop.addr(), Link::UNLIMITED, Link::UNLIMITED.with_bytes_per_second(10_000));
         sim.heal();
         for server in &servers {
-            server.set("large", &"x".repeat(20_000)).unwrap();
+            server.set("large", "x".repeat(20_000)).unwrap();
         }
         let start = sim.elapsed();
         assert!(sim.run_until(Duration::from_secs(600), || shop.find("large").len() == 3));

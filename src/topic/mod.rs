@@ -37,13 +37,13 @@ const MIN_PAUSE: Duration = Duration::from_millis(5);
 /// A named channel on which any member can send messages to all subscribers in the cluster.
 ///
 /// ```
-/// use grapevine_cluster::{Delivery, Node, Topic};
+/// use grapevine_cluster::{Delivery, Node};
 ///
 /// let web = Node::builder().start()?;
-/// let messages = Topic::new(&web, "cache/flush")?.subscribe();
+/// let messages = web.topic("cache/flush")?.subscribe();
 ///
 /// let admin = Node::builder().seed(web.addr()).start()?;
-/// Topic::new(&admin, "cache/flush")?.publish("/index.html")?;
+/// admin.topic("cache/flush")?.publish("/index.html")?;
 ///
 /// match messages.recv() {
 ///     Some(Delivery::Message(message)) => println!("flushing {}", message.value),
@@ -107,15 +107,15 @@ pub struct TopicMessage {
     pub value: Value,
 }
 
-impl Topic {
-    /// Returns a handle to the topic with this name, which must be 1 to 128 bytes long. Topics
+impl Node {
+    /// Returns a handle to the [`Topic`] with this name, which must be 1 to 128 bytes long. Topics
     /// don't have to be created or removed. The handle keeps the node running.
     ///
     /// # Errors
     /// - [`Error::InvalidTopic`] if the name is empty or too long, or contains `*`, which is
     ///   reserved.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
-    pub fn new(node: &Node, name: &str) -> Result<Topic, Error> {
+    pub fn topic(&self, name: &str) -> Result<Topic, Error> {
         if !(1..=MAX_TOPIC_BYTES).contains(&name.len()) {
             let len = name.len();
             let problem = format!("it is {len} bytes long; use 1 to {MAX_TOPIC_BYTES} bytes");
@@ -125,10 +125,12 @@ impl Topic {
             let problem = "`*` is reserved, and isn't a wildcard; use each topic's full name";
             return Err(Error::InvalidTopic { problem: problem.to_owned() });
         }
-        node.add_layer(Topics::new)?;
-        Ok(Topic { node: node.clone(), name: name.into() })
+        self.add_layer(Topics::new)?;
+        Ok(Topic { node: self.clone(), name: name.into() })
     }
+}
 
+impl Topic {
     /// Returns the name of the topic.
     pub fn name(&self) -> &str {
         &self.name

@@ -10,6 +10,14 @@ struct Guide;
 #[doc = include_str!("../../README.md")]
 struct Readme;
 
+/// Compiles the programs that readers are told to copy, in this package's edition.
+#[cfg(doctest)]
+#[doc = concat!("```no_run\n", include_str!("../../examples/tutorial.rs"), "```")]
+#[doc = concat!("```no_run\n", include_str!("../../examples/jobs.rs"), "```")]
+#[doc = concat!("```no_run\n", include_str!("../../examples/usage.rs"), "```")]
+#[doc = concat!("```no_run\n", include_str!("../../crates/service/examples/cache.rs"), "```")]
+struct Programs;
+
 #[cfg(test)]
 mod tests {
     use grapevine_embed::settings::{Setting, Settings};

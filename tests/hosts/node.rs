@@ -112,20 +112,20 @@ pub fn run(args: &[String]) {
             Order::Set(key, value) => answer(&node.set(&key, &value).unwrap()),
             Order::Delete(key) => answer(&node.delete(&key).unwrap()),
             Order::Import(entries) => {
-                let shared = SharedKeys::new(&node).unwrap();
+                let shared = node.shared();
                 for (key, value) in &entries {
                     shared.set(key, value).unwrap();
                 }
                 answer(&());
             }
             Order::Subscribe => {
-                let deliveries = Topic::new(&node, TOPIC).unwrap().subscribe();
+                let deliveries = node.topic(TOPIC).unwrap().subscribe();
                 let inbox = inbox.clone();
                 std::thread::spawn(move || count_deliveries(&deliveries, &inbox));
                 answer(&());
             }
             Order::Publish(count) => {
-                let topic = Topic::new(&node, TOPIC).unwrap();
+                let topic = node.topic(TOPIC).unwrap();
                 let message = "x".repeat(MESSAGE_BYTES);
                 for _ in 0..count {
                     topic.publish(&message).unwrap();

@@ -69,7 +69,7 @@ fn a_seed_may_be_a_name() {
     let second = quick().seed(seed).seed("no-such-host.invalid:9000").start().unwrap();
     all_alive(&[&first, &second]);
     assert_eq!(
-        second.members(&MemberFilter::all().without_self()).len(),
+        second.members(MemberFilter::all().without_self()).len(),
         1,
         "the unknown name is not a peer"
     );

@@ -104,7 +104,7 @@ fn failed_member_is_removed_and_returns_with_the_same_key() {
     assert_eq!(next(&watch), "-service/web \"a\"");
     assert_eq!(observer.member(member.addr()).unwrap().state, MemberState::Failed);
     assert_eq!(observer.find(PREFIX), []);
-    assert!(observer.get(member.addr(), "service/web").is_some(), "its map is still readable");
+    assert!(observer.value(member.addr(), "service/web").is_some(), "its map is still readable");
 
     let again = start();
     assert_eq!(again.addr(), member.addr());
@@ -118,12 +118,12 @@ fn missed_events_lose_no_change() {
     let mut limits = Limits::default();
     limits.events = 8;
     let node = quick().limits(limits).start().unwrap();
-    node.set("service/old", &0).unwrap();
+    node.set("service/old", 0).unwrap();
     let watch = node.watch(PREFIX);
     assert_eq!(next(&watch), "+service/old 0");
     node.delete("service/old").unwrap();
     for n in 10..40 {
-        node.set(&format!("service/{n}"), &n).unwrap();
+        node.set(&format!("service/{n}"), n).unwrap();
     }
     let expected = (10..40).map(|n| format!("+service/{n} {n}"));
     let expected: Vec<String> = ["-service/old 0".to_owned()].into_iter().chain(expected).collect();
@@ -156,7 +156,7 @@ fn watch_that_has_overflowed_has_room_again() {
     config.limits.events = 16;
     let node = Builder::from(config).start().unwrap();
     let watch = node.watch(PREFIX);
-    let write = |values: std::ops::Range<u32>| values.for_each(|n| _ = node.set("service/web", &n));
+    let write = |values: std::ops::Range<u32>| values.for_each(|n| _ = node.set("service/web", n));
     write(0..20);
     assert!(matches!(watch.try_recv().ok(), Some(Change::Added(_))));
     let missed = node.stats().events_missed;

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use grapevine_cluster::{
     Config, Delivery, DetectorConfig, Error, Event, EventFilter, EventKind, MemberFilter,
-    MemberState, Node, SharedKeys, Topic,
+    MemberState, Node,
 };
 
 use crate::common::{secs, skip};
@@ -23,9 +23,9 @@ fn data_directory_is_used_only_while_the_node_runs() {
     let start = || quick().data_dir(&path).start();
     let first = start().unwrap();
     assert!(matches!(start(), Err(Error::DataDir { .. })));
-    SharedKeys::new(&first).unwrap().set("mode", "fast").unwrap();
+    first.shared().set("mode", "fast").unwrap();
     first.stop();
-    assert!(SharedKeys::new(&start().unwrap()).unwrap().get("mode").is_some());
+    assert!(start().unwrap().shared().value("mode").is_some());
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn peers_list_a_member_that_leaves_as_left() {
     let (second, third) = (join(&first), join(&first));
     all_alive(&[&first, &second, &third]);
     let events = first.subscribe(EventFilter::all().kinds([EventKind::PeerLeft]));
-    third.set("mine", &1).unwrap();
+    third.set("mine", 1).unwrap();
     let started = Instant::now();
     third.leave(LONG).unwrap();
     assert!(started.elapsed() < secs(10), "{:?}", started.elapsed());
@@ -46,14 +46,14 @@ fn peers_list_a_member_that_leaves_as_left() {
         assert!(
             node.wait_until(LONG, left),
             "{:?}",
-            node.members(&MemberFilter::all().without_self())
+            node.members(MemberFilter::all().without_self())
         );
     }
     assert!(matches!(events.recv_timeout(LONG).ok(), Some(Event::PeerLeft { peer, .. })
             if peer == third.addr()));
-    assert!(matches!(third.set("mine", &2), Err(Error::Stopped)));
+    assert!(matches!(third.set("mine", 2), Err(Error::Stopped)));
     assert!(matches!(third.leave(LONG), Err(Error::Stopped)));
-    assert!(third.get(third.addr(), "mine").is_some(), "the map is still readable");
+    assert!(third.value(third.addr(), "mine").is_some(), "the map is still readable");
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn leave_reports_that_the_node_was_stopped_meanwhile() {
     first.stop();
     let stopper = second.clone();
     let waiting = std::thread::spawn(move || second.leave(LONG));
-    until("it leaves", || matches!(stopper.set("a", &1), Err(Error::Stopped)));
+    until("it leaves", || matches!(stopper.set("a", 1), Err(Error::Stopped)));
     stopper.stop();
     assert!(matches!(waiting.join().unwrap(), Err(Error::Stopped)));
 }
@@ -138,7 +138,7 @@ fn a_node_that_is_stopped_before_its_start_never_joins() {
         let mut kept = None;
         let failed = quick().seed(seed.addr()).start_with(|node| {
             kept = Some(node.clone());
-            node.set(&"k".repeat(1_000), &1)
+            node.set(&"k".repeat(1_000), 1)
         });
         assert!(matches!(&failed, Err(Error::KeyTooLong { .. })), "{failed:?}");
         assert!(matches!(kept.unwrap().ensure_running(), Err(Error::Stopped)));
@@ -146,10 +146,10 @@ fn a_node_that_is_stopped_before_its_start_never_joins() {
     let last = join(&seed);
     all_alive(&[&seed, &last]);
     assert_eq!(
-        seed.members(&MemberFilter::all().without_self()).len(),
+        seed.members(MemberFilter::all().without_self()).len(),
         1,
         "{:?}",
-        seed.members(&MemberFilter::all().without_self())
+        seed.members(MemberFilter::all().without_self())
     );
 }
 
@@ -173,12 +173,12 @@ fn dropped_node_leaves_unless_its_thread_panics() {
 #[test]
 fn dropped_node_delivers_its_last_shared_writes_and_messages() {
     let reader = Node::builder().start().unwrap();
-    let messages = Topic::new(&reader, "news").unwrap().subscribe();
+    let messages = reader.topic("news").unwrap().subscribe();
     let writer = Node::builder().seed(reader.addr()).start().unwrap();
     for number in 0..20 {
-        SharedKeys::new(&writer).unwrap().set(&format!("k{number}"), &number).unwrap();
+        writer.shared().set(&format!("k{number}"), number).unwrap();
     }
-    Topic::new(&writer, "news").unwrap().publish("last").unwrap();
+    writer.topic("news").unwrap().publish("last").unwrap();
     drop(writer);
     assert!(matches!(messages.recv_timeout(LONG), Ok(Delivery::Message(_))));
     assert!(reader.wait_until(LONG, |node| node.stats().shared_keys == 20));

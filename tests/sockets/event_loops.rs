@@ -22,7 +22,7 @@ fn node_with_queues_of(events: usize) -> Node {
 /// Publishes events that change nothing for a watch.
 fn renew(node: &Node, times: usize) {
     for _ in 0..times {
-        node.set_with("k/renewed", &0, SetOptions::new().ttl(LONG * 10)).unwrap();
+        node.set_with("k/renewed", 0, SetOptions::new().ttl(LONG * 10)).unwrap();
     }
 }
 
@@ -31,13 +31,13 @@ fn write_round(node: &Node, mut rng: Rng, round: u32) {
     for _ in 0..rng.usize(..20) {
         let key = format!("k/{}", rng.u8(..4));
         match rng.u8(..6) {
-            0 => drop(node.set(&key, &rng.u8(..2)).unwrap()),
+            0 => drop(node.set(&key, rng.u8(..2)).unwrap()),
             1 => drop(node.delete(&key).unwrap()),
             2 => thread::yield_now(),
             _ => renew(node, rng.usize(..12)),
         }
     }
-    node.set("k/round", &round).unwrap();
+    node.set("k/round", round).unwrap();
 }
 
 /// Writes rounds while the loop reads them. `read` drains the source, and returns the latest round
@@ -74,7 +74,7 @@ fn watch_wakes_an_edge_triggered_loop_after_an_overflow_that_changes_nothing() {
     renew(&node, 20);
     event_loop.settle("after the overflow", drain);
 
-    node.set("k/new", &1).unwrap();
+    node.set("k/new", 1).unwrap();
     assert!(event_loop.wakes_within(Duration::ZERO));
     assert!(matches!(watch.try_recv(), Ok(Change::Added(entry)) if &*entry.key == "k/new"));
 }

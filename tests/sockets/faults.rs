@@ -212,9 +212,7 @@ fn node_that_loses_its_address_reports_its_peers() {
     faulty.refuse_to_send.store(true, Ordering::SeqCst);
     drop(others);
     assert!(
-        node.wait_until(LONG, |node| node
-            .members(&MemberFilter::alive().without_self())
-            .is_empty())
+        node.wait_until(LONG, |node| node.members(MemberFilter::alive().without_self()).is_empty())
     );
     let waits = faulty.lost_interruptions.load(Ordering::SeqCst);
     assert!(waits <= 10, "the detector has waited {waits} times");
@@ -246,7 +244,7 @@ fn a_panic_in_a_thread_stops_the_node_and_is_reported() {
         assert!(
             matches!(node.ensure_running(), Err(Error::ThreadPanicked { thread: panicked, .. }) if panicked == name)
         );
-        assert!(matches!(node.set("a", &1), Err(Error::ThreadPanicked { .. })));
+        assert!(matches!(node.set("a", 1), Err(Error::ThreadPanicked { .. })));
         assert!(matches!(node.leave(LONG), Err(Error::ThreadPanicked { .. })));
         assert_eq!(Arc::strong_count(&faulty), 1, "a failed leave frees the port too");
         assert!(!waiting.join().unwrap());

@@ -25,13 +25,13 @@ fn handles_work_from_many_threads_and_inside_an_event_loop() {
                 // Every method may be called here, on the node that reported the event.
                 echo.set(&key.replace("work", "echo"), value).unwrap();
                 let known = (
-                    echo.members(&MemberFilter::all().without_self()).len(),
+                    echo.members(MemberFilter::all().without_self()).len(),
                     echo.find("").len(),
                     echo.stats().alive,
                 );
                 assert!(known.0 >= 1 && known.1 >= 1);
                 assert!(echo.wait_until(LONG, |node| {
-                    node.get(node.addr(), &key.replace("work", "echo")).is_some()
+                    node.value(node.addr(), &key.replace("work", "echo")).is_some()
                 }));
             }
         }
@@ -40,14 +40,14 @@ fn handles_work_from_many_threads_and_inside_an_event_loop() {
         let (node, done) = (second.clone(), done.clone());
         thread::spawn(move || {
             for n in 0..50 {
-                node.set(&format!("work/{worker}"), &n).unwrap();
-                node.set_with(&format!("brief/{worker}"), &n, SetOptions::new().ttl(ms(30)))
+                node.set(&format!("work/{worker}"), n).unwrap();
+                node.set_with(&format!("brief/{worker}"), n, SetOptions::new().ttl(ms(30)))
                     .unwrap();
                 let events = node.subscribe(EventFilter::all());
                 node.delete(&format!("brief/{worker}")).unwrap();
                 let _ = (
                     node.find(""),
-                    node.get(node.addr(), &format!("work/{worker}")),
+                    node.value(node.addr(), &format!("work/{worker}")),
                     events.try_recv(),
                 );
             }
@@ -73,8 +73,8 @@ fn events_arrive_in_order_and_match_the_filter() {
     assert_eq!(all.recv(), Some(Event::Ready));
     let some = node.subscribe(EventFilter::all().kinds([EventKind::Delete]).key_prefix("a/"));
     for n in 0..100 {
-        node.set("a/x", &n).unwrap();
-        node.set("b", &n).unwrap();
+        node.set("a/x", n).unwrap();
+        node.set("b", n).unwrap();
     }
     assert!(node.delete("b").unwrap().is_some() && node.delete("a/x").unwrap().is_some());
     assert_eq!(node.delete("a/x").unwrap(), None);
@@ -134,7 +134,7 @@ fn slow_subscribers_learn_how_many_events_they_missed() {
     drop(dropped);
     assert_eq!(slow.recv(), Some(Event::Ready));
     for n in 0..100 {
-        node.set("n", &n).unwrap();
+        node.set("n", n).unwrap();
     }
     assert!(matches!(slow.recv(), Some(Event::Missed { count: 92, .. })));
     assert_eq!(
@@ -165,10 +165,10 @@ fn wait_until_ends_with_the_condition_the_time_out_or_the_node() {
     for (end, held) in [("set", true), ("stop", false)] {
         let waiter = node.clone();
         let waiting = thread::spawn(move || {
-            waiter.wait_until(Duration::MAX, |node| node.get(node.addr(), "a").is_some())
+            waiter.wait_until(Duration::MAX, |node| node.value(node.addr(), "a").is_some())
         });
         if end == "set" {
-            node.set("a", &1).unwrap();
+            node.set("a", 1).unwrap();
             assert_eq!(waiting.join().unwrap(), held);
             node.delete("a").unwrap();
         } else {
@@ -211,7 +211,7 @@ fn unread_queues_hold_few_old_values() {
     let node = quick().start().unwrap();
     let write = || {
         for number in 0..400 {
-            node.set("report", &format!("{number}{}", "x".repeat(60_000))).unwrap();
+            node.set("report", format!("{number}{}", "x".repeat(60_000))).unwrap();
         }
     };
     let _watch = node.watch("");

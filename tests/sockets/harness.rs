@@ -30,19 +30,19 @@ pub fn join(first: &Node) -> Node {
 pub fn all_alive(nodes: &[&Node]) {
     for node in nodes {
         let everyone = |node: &Node| {
-            let alive = node.members(&MemberFilter::alive());
+            let alive = node.members(MemberFilter::alive());
             nodes.iter().all(|other| alive.iter().any(|member| member.peer == other.addr()))
         };
         assert!(
             node.wait_until(LONG, everyone),
             "{node:?} sees {:?}",
-            node.members(&MemberFilter::all().without_self())
+            node.members(MemberFilter::all().without_self())
         );
     }
 }
 
 pub fn arrives(node: &Node, from: &Node, key: &str, value: &str) {
-    let shown = |node: &Node| node.get(from.addr(), key).map(|value| value.to_string());
+    let shown = |node: &Node| node.value(from.addr(), key).map(|value| value.to_string());
     assert!(
         node.wait_until(LONG, |node| shown(node).as_deref() == Some(value)),
         "{key}: {:?}",

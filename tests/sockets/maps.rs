@@ -20,14 +20,14 @@ fn a_value_as_large_as_the_limit_arrives_whole() {
     let bytes: Vec<u8> = (0..limit).map(|n| (n * 7 + n / 251) as u8).collect();
     let value = Value::from_msgpack(bytes);
     first.set("large", value.clone()).unwrap();
-    assert!(second.wait_until(LONG, |node| node.get(first.addr(), "large").is_some()));
-    assert_eq!(second.get(first.addr(), "large"), Some(value));
+    assert!(second.wait_until(LONG, |node| node.value(first.addr(), "large").is_some()));
+    assert_eq!(second.value(first.addr(), "large"), Some(value));
     let larger = Value::from_msgpack(vec![0; limit + 1]);
     let refused = first.set("larger", larger);
     assert!(matches!(refused, Err(Error::ValueTooLarge { len, limit: most, .. })
             if len == limit + 1 && most == limit));
     assert!(matches!(
-        first.set(&"k".repeat(300), &1),
+        first.set(&"k".repeat(300), 1),
         Err(Error::KeyTooLong { len: 300, limit: 256, .. })
     ));
 }
@@ -36,15 +36,13 @@ fn a_value_as_large_as_the_limit_arrives_whole() {
 fn a_new_member_receives_all_maps() {
     let _others = with_others();
     let first = quick().start().unwrap();
-    assert!(first.members(&MemberFilter::alive().without_self()).is_empty(), "it has no peers");
+    assert!(first.members(MemberFilter::alive().without_self()).is_empty(), "it has no peers");
     let second = join(&first);
     assert!([&first, &second].iter().all(|node| {
-        node.wait_until(LONG, |node| {
-            !node.members(&MemberFilter::alive().without_self()).is_empty()
-        })
+        node.wait_until(LONG, |node| !node.members(MemberFilter::alive().without_self()).is_empty())
     }));
     for n in 0..300 {
-        first.set(&format!("key{n}"), &n).unwrap();
+        first.set(&format!("key{n}"), n).unwrap();
         second.set(&format!("key{n}"), &vec![n; 20]).unwrap();
     }
     for n in 0..100 {
@@ -55,9 +53,9 @@ fn a_new_member_receives_all_maps() {
     for node in [&late, &second] {
         assert!(node.wait_until(LONG, |node| keys(node) == (200, 300)), "{:?}", keys(node));
     }
-    assert_eq!(late.get(first.addr(), "key299").unwrap().decode::<u32>().unwrap(), 299);
+    assert_eq!(late.value(first.addr(), "key299").unwrap().decode::<u32>().unwrap(), 299);
     assert_eq!(
-        late.get(second.addr(), "key299").unwrap().decode::<Vec<u32>>().unwrap(),
+        late.value(second.addr(), "key299").unwrap().decode::<Vec<u32>>().unwrap(),
         vec![299; 20]
     );
     // key290 to key299 of two peers, and key29 of one.
@@ -89,6 +87,6 @@ fn a_key_expires_at_its_owner_and_at_the_peers() {
             if *peer == first.addr() && &**key == "brief" && value.to_string() == "\"x\""),
             "{event:?}"
         );
-        assert_eq!(node.get(first.addr(), "brief"), None);
+        assert_eq!(node.value(first.addr(), "brief"), None);
     }
 }

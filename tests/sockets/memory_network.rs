@@ -46,6 +46,6 @@ fn node_restarts_at_its_old_address_although_a_weak_handle_remains() {
     drop(old);
     assert!(weak.upgrade().is_none());
 
-    let new = quick().transport(network.bind(addr).unwrap()).initial("run", &2).start().unwrap();
+    let new = quick().transport(network.bind(addr).unwrap()).initial("run", 2).start().unwrap();
     arrives(&peer, &new, "run", "2");
 }

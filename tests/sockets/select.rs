@@ -3,9 +3,7 @@
 use std::thread;
 
 use crossbeam_channel::select;
-use grapevine_cluster::{
-    Change, Delivery, Event, EventFilter, Limits, SharedKeys, Topic, TryRecvError,
-};
+use grapevine_cluster::{Change, Delivery, Event, EventFilter, Limits, TryRecvError};
 
 use crate::{LONG, quick, with_others};
 
@@ -17,12 +15,12 @@ fn one_thread_receives_every_change_and_message_once() {
     let mut limits = Limits::default();
     limits.events = 2;
     let node = quick().limits(limits).start().unwrap();
-    let shared = SharedKeys::new(&node).unwrap();
-    let topic = Topic::new(&node, "numbers").unwrap();
+    let shared = node.shared();
+    let topic = node.topic("numbers").unwrap();
     let write = |n: usize| {
-        node.set(&format!("k/{n}"), &n).unwrap();
-        shared.set(&format!("k/{n}"), &n).unwrap();
-        topic.publish(&n).unwrap();
+        node.set(&format!("k/{n}"), n).unwrap();
+        shared.set(&format!("k/{n}"), n).unwrap();
+        topic.publish(n).unwrap();
     };
     let messages = topic.subscribe();
     write(0);
@@ -72,7 +70,7 @@ fn one_thread_receives_every_change_and_message_once() {
 #[test]
 fn channel_is_ready_until_the_current_state_is_read() {
     let _others = with_others();
-    let node = quick().initial("k", &1).start().unwrap();
+    let node = quick().initial("k", 1).start().unwrap();
     let events = node.subscribe(EventFilter::all().with_current_state());
     let watch = node.watch("k");
     // Ignoring a wakeup doesn't lose it.

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{fs, hint, thread};
 
-use grapevine_cluster::{Node, Topic};
+use grapevine_cluster::Node;
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 
 use crate::common::skip;
@@ -15,7 +15,7 @@ fn reader_without_a_message_keeps_the_cpu() {
         return;
     }
     let node = Node::builder().bind("127.0.0.1:0").start().unwrap();
-    let messages = Topic::new(&node, "news").unwrap().subscribe();
+    let messages = node.topic("news").unwrap().subscribe();
     // The rival inherits this.
     let mut one_core = CpuSet::new();
     one_core.set(sched_getcpu());

@@ -237,7 +237,9 @@ pub unsafe extern "C" fn gv_owners(
     filter: *const gv_filter,
 ) -> *mut *mut gv_member {
     // SAFETY: the caller follows the contract in grapevine.h.
-    unsafe { owners(node, key, count, filter, Node::owners) }
+    unsafe {
+        owners(node, key, count, filter, |node, key, count, filter| node.owners(key, count, filter))
+    }
 }
 
 #[unsafe(no_mangle)]
@@ -248,7 +250,11 @@ pub unsafe extern "C" fn gv_spread_owners(
     filter: *const gv_filter,
 ) -> *mut *mut gv_member {
     // SAFETY: the caller follows the contract in grapevine.h.
-    unsafe { owners(node, key, count, filter, Node::spread_owners) }
+    unsafe {
+        owners(node, key, count, filter, |node, key, count, filter| {
+            node.spread_owners(key, count, filter)
+        })
+    }
 }
 
 unsafe fn owners(

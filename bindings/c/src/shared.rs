@@ -102,7 +102,7 @@ pub unsafe extern "C" fn gv_shared_watch(
 }
 
 fn shared_keys(node: *mut gv_node) -> Result<SharedKeys, Problem> {
-    Ok(SharedKeys::new(borrow(node)?.node())?)
+    Ok(borrow(node)?.node().shared())
 }
 
 fn readable_keys(node: *mut gv_node, timeout: Duration) -> Result<SharedKeys, Problem> {

@@ -3,7 +3,7 @@
 use std::ffi::{c_char, c_int};
 use std::ptr::{null, null_mut};
 
-use grapevine_cluster::{Delivery, Pollable, Subscription, Topic, Value};
+use grapevine_cluster::{Delivery, Pollable, Subscription, Value};
 use grapevine_embed::value_from_json;
 
 use crate::blocking::block;
@@ -62,7 +62,7 @@ pub unsafe extern "C" fn gv_subscribe_topic(
         // SAFETY: the caller follows the contract in grapevine.h.
         let name = unsafe { text("topic", topic) }?;
         started.node().ensure_running()?;
-        Ok(give(Topic::new(started.node(), &name)?.subscribe().pollable()?))
+        Ok(give(started.node().topic(&name)?.subscribe().pollable()?))
     })
 }
 
@@ -91,7 +91,7 @@ pub extern "C" fn gv_unsubscribe_topic(messages: *mut gv_messages) {
 
 fn publish(node: *mut gv_node, name: &str, value: Value, timeout: c_int) -> Result<c_int, Problem> {
     let started = borrow(node)?;
-    let topic = Topic::new(started.node(), name)?;
+    let topic = started.node().topic(name)?;
     block(duration(timeout), move |step| topic.publish_timeout(value.clone(), step))?;
     Ok(0)
 }

@@ -45,11 +45,11 @@ impl Member {
     }
 
     fn shared(&self) -> Result<SharedKeys> {
-        Ok(self.with(|it| SharedKeys::new(it.node()))??)
+        self.with(|it| it.node().shared())
     }
 
     fn topic(&self, name: &str) -> Result<Topic> {
-        Ok(self.with(|it| Topic::new(it.node(), name))??)
+        Ok(self.with(|it| it.node().topic(name))??)
     }
 
     /// Fails where the library would block for the join. Python does that waiting.
@@ -337,7 +337,7 @@ impl Member {
 }
 
 fn joined(service: &Service) -> String {
-    format!("{{\"alive\":{}}}", service.node().members(&MemberFilter::alive()).len())
+    format!("{{\"alive\":{}}}", service.node().members(MemberFilter::alive()).len())
 }
 
 /// Replies once another member has a copy of the write.

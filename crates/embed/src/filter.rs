@@ -16,7 +16,7 @@ const STATES: [MemberState; 4] =
 /// ```
 /// use grapevine_embed::Filter;
 ///
-/// let node = grapevine_cluster::Node::builder().initial("role", "web").initial("port", &80).start()?;
+/// let node = grapevine_cluster::Node::builder().initial("role", "web").initial("port", 80).start()?;
 /// let json = r#"{"states": ["alive"], "with_keys": ["port"], "with_values": {"role": "web"}}"#;
 /// let filter: Filter = serde_json::from_str(json)?;
 /// assert_eq!(filter.members(&node).len(), 1);
@@ -45,7 +45,7 @@ pub struct Filter {
 impl Filter {
     /// Returns the selected members, in the order of [`Node::members`].
     pub fn members(&self, node: &Node) -> Vec<Member> {
-        let mut members = node.members(&self.narrow(MemberFilter::all()));
+        let mut members = node.members(self.narrow(MemberFilter::all()));
         members.retain(|member| self.allows(member.state));
         members
     }

@@ -41,7 +41,7 @@ impl Read<'_> {
             Read::Member(name) => node.member(name).is_none(),
             Read::Key(name, key) => {
                 let is_own = node.member(name).is_some_and(|member| member.is_self);
-                !is_own && node.get(name, key).is_none()
+                !is_own && node.value(name, key).is_none()
             }
             // Operators list the members to find out why a node doesn't join.
             Read::Members(filter) => filter.is_search(),

@@ -84,7 +84,7 @@ impl Cache {
         max_age: Duration,
         load: impl Fn(&str) -> io::Result<Item> + Send + Sync + 'static,
     ) -> Result<Cache, Box<dyn Error>> {
-        let invalidations = Topic::new(service.node(), "cache/invalidate")?;
+        let invalidations = service.node().topic("cache/invalidate")?;
         let messages = invalidations.subscribe();
         service.wait_joined(Duration::from_secs(60))?;
         let state = Mutex::new(State::new());
@@ -128,9 +128,8 @@ impl Store {
         let now = Instant::now();
         let changed = *state.invalidated.get(key).unwrap_or(&state.complete_since);
         let max_age = max_age.min(self.max_age).min(now - changed);
-        if let Some((item, loaded)) = state.items.get(key)
-            && now - *loaded < max_age
-        {
+        let fresh = state.items.get(key).filter(|(_, loaded)| now - *loaded < max_age);
+        if let Some((item, loaded)) = fresh {
             return Ok(Reply { item: item.clone(), age: now - *loaded });
         }
         drop(state);

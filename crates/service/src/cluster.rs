@@ -78,7 +78,7 @@ pub(super) fn log_address(runtime: &Runtime) {
     let Some(addr) = runtime.advertised() else { return };
     let peer = runtime.node.addr();
     log::info!("node {peer} accepts calls at {addr}");
-    if addr.ip().is_loopback() && !peer.socket_addr().ip().is_loopback() {
+    if addr.ip().is_loopback() && !peer.ip().is_loopback() {
         log::warn!(
             "nodes on other hosts cannot call {addr}; set `advertise` to an address that they can \
              reach"

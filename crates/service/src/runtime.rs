@@ -116,7 +116,7 @@ impl Runtime {
     pub(super) fn advertised(&self) -> Option<SocketAddr> {
         let mut addr = self.addr?;
         if addr.ip().is_unspecified() {
-            addr.set_ip(self.node.addr().socket_addr().ip());
+            addr.set_ip(self.node.addr().ip());
         }
         Some(addr)
     }

@@ -122,12 +122,12 @@ fn have_keys() -> Vec<Needle> {
         .seed(seed)
         .start()
         .unwrap();
-    wait(&second, |node| node.members(&MemberFilter::alive()).len() == 2);
-    stranger.set("a", &1).unwrap();
+    wait(&second, |node| node.members(MemberFilter::alive()).len() == 2);
+    stranger.set("a", 1).unwrap();
     for n in 0..50 {
-        first.set("n", &n).unwrap();
+        first.set("n", n).unwrap();
         wait(&second, |node| {
-            node.get(first.addr(), "n").is_some_and(|value| value.decode::<i32>().unwrap() == n)
+            node.value(first.addr(), "n").is_some_and(|value| value.decode::<i32>().unwrap() == n)
         });
     }
     let later = look_for("added later", &SecretKey::generate().unwrap());
@@ -142,9 +142,9 @@ fn have_keys() -> Vec<Needle> {
     changed.unwrap();
     change(&second, |ring| ring.use_key(later.id()).map(drop));
     for n in 50..100 {
-        second.set("n", &n).unwrap();
+        second.set("n", n).unwrap();
         wait(&first, |node| {
-            node.get(second.addr(), "n").is_some_and(|value| value.decode::<i32>().unwrap() == n)
+            node.value(second.addr(), "n").is_some_and(|value| value.decode::<i32>().unwrap() == n)
         });
     }
     // Services call each other, first with one key and then with another.

@@ -4,7 +4,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use grapevine_cluster::sim::Sim;
-use grapevine_cluster::{Error, Node, SharedKeys, Topic};
+use grapevine_cluster::{Error, Node};
 
 use crate::{ms, secs};
 
@@ -52,12 +52,12 @@ pub fn leave(sim: &Sim, node: &Node, timeout: Duration) -> Stop {
 /// Tries each kind of write, and returns how many the node has accepted.
 fn write(node: &Node, value: f64) -> usize {
     let mut results = vec![
-        node.set(NAME, &value).map(drop),
-        Topic::new(node, NAME).and_then(|topic| topic.publish_timeout(&value, Duration::ZERO)),
+        node.set(NAME, value).map(drop),
+        node.topic(NAME).and_then(|topic| topic.publish_timeout(value, Duration::ZERO)),
     ];
     // A shared write would block until the node has joined.
     if node.wait_joined(Duration::ZERO).is_ok() {
-        results.push(SharedKeys::new(node).and_then(|shared| shared.set(NAME, &value)).map(drop));
+        results.push(node.shared().set(NAME, value).map(drop));
     }
     results.iter().flatten().count()
 }

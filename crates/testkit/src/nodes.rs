@@ -48,13 +48,13 @@ pub fn start_all(sim: &Sim, size: u8, builder: impl Fn(u8) -> Builder) -> Vec<No
 /// Whether all nodes are ready, and list exactly each other as alive.
 pub fn is_whole(nodes: &[Node]) -> bool {
     nodes.iter().all(|node| {
-        node.health().is_ready() && node.members(&MemberFilter::alive()).len() == nodes.len()
+        node.health().is_ready() && node.members(MemberFilter::alive()).len() == nodes.len()
     })
 }
 
 /// The addresses of the peers that a node lists as alive.
 pub fn live_peers(node: &Node) -> Vec<PeerAddr> {
-    node.members(&MemberFilter::alive().without_self()).iter().map(|member| member.peer).collect()
+    node.members(MemberFilter::alive().without_self()).iter().map(|member| member.peer).collect()
 }
 
 /// A network with this round trip.
@@ -65,7 +65,7 @@ pub fn round_trip(time: Duration) -> Faults {
 /// The members that a node lists, as `NAME STATE`, in alphabetical order.
 pub fn listed(node: &Node) -> Vec<String> {
     let mut all: Vec<String> = node
-        .members(&MemberFilter::all())
+        .members(MemberFilter::all())
         .iter()
         .map(|info| format!("{} {}", info.name, info.state))
         .collect();

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use grapevine_cluster::Key;
-use grapevine_cluster::{MemberFilter, MemberState, Node, PeerAddr, SharedKeys, Value};
+use grapevine_cluster::{MemberFilter, MemberState, Node, PeerAddr, Value};
 
 pub fn sees_alive(node: &Node, others: usize) -> Result<(), String> {
-    match node.members(&MemberFilter::alive().without_self()).len() {
+    match node.members(MemberFilter::alive().without_self()).len() {
         alive if alive == others => Ok(()),
         alive => Err(format!("sees {alive} of {others} others alive")),
     }
@@ -26,8 +26,8 @@ pub fn sees_value(
     key: &str,
     expected: Option<&str>,
 ) -> Result<(), String> {
-    let found = node.get(peer, key);
-    if found == expected.map(|text| Value::encode(text).expect("text can be encoded")) {
+    let found = node.get::<String>(peer, key).map_err(|error| error.to_string())?;
+    if found.as_deref() == expected {
         return Ok(());
     }
     match found {
@@ -37,8 +37,8 @@ pub fn sees_value(
 }
 
 pub fn sees_shared(node: &Node, key: &str, expected: &str) -> Result<(), String> {
-    match SharedKeys::new(node).map_err(|error| error.to_string())?.get(key) {
-        Some(value) if value.as_str() == Some(expected) => Ok(()),
+    match node.shared().get::<String>(key).map_err(|error| error.to_string())? {
+        Some(value) if value == expected => Ok(()),
         Some(value) => Err(format!("has the shared key {key} = {value}")),
         None => Err(format!("has no shared key {key}")),
     }

@@ -7,8 +7,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use std::{env, fs, process, thread};
 
+use grapevine_cluster::Subscription;
 use grapevine_cluster::{Builder, Delivery, Error, Event, EventFilter, EventKind, Node, PeerAddr};
-use grapevine_cluster::{Subscription, Topic};
 
 use crate::screen::Screen;
 
@@ -228,7 +228,7 @@ impl Member {
         let cannot_start = |error: Error| format!("{name} cannot start: {error}");
         let builder = builder.data_dir(directory.join(&name));
         let node = builder.interval(INTERVAL).start().map_err(cannot_start)?;
-        let messages = Topic::new(&node, TOPIC).map_err(cannot_start)?.subscribe();
+        let messages = node.topic(TOPIC).map_err(cannot_start)?.subscribe();
         let kinds = [EventKind::PeerFailed, EventKind::PeerLeft, EventKind::Expire];
         let events = node.subscribe(EventFilter::all().kinds(kinds));
         Ok(Member { name, node, started, messages, events })

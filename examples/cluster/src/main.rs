@@ -23,9 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{env, process, thread};
 
-use grapevine_cluster::{
-    Delivery, Event, MemberState, Node, PeerAddr, SetOptions, SharedKeys, Topic,
-};
+use grapevine_cluster::{Delivery, Event, MemberState, Node, PeerAddr, SetOptions};
 
 use checks::{Map, sees_alive, sees_shared, sees_state, sees_value};
 use cluster::{Cluster, INTERVAL, Member, TOPIC, seconds};
@@ -139,7 +137,7 @@ fn all_write(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
     for round in 1..=ROUNDS {
         for node in nodes() {
             thread::sleep(Duration::from_millis(200) / count);
-            node.set("load", &round.to_string()).map_err(|error| error.to_string())?;
+            node.set("load", round.to_string()).map_err(|error| error.to_string())?;
         }
     }
     let node_seconds = start.elapsed().as_secs_f64() * f64::from(count);
@@ -232,7 +230,7 @@ fn write_first_map(cluster: &Cluster, place: usize, screen: &mut Screen) -> Resu
     let Member { name, node: writer, .. } = &cluster.members[place];
     let title = format!("{name} fills its map before it restarts");
     let fill = || {
-        (1..=10).try_for_each(|load| writer.set("load", &load).map(drop))?;
+        (1..=10).try_for_each(|load| writer.set("load", load).map(drop))?;
         writer.set("draft", "to be deleted")
     };
     let full = |node: &Node| sees_value(node, writer.addr(), "draft", Some("to be deleted"));
@@ -249,7 +247,7 @@ fn publish(cluster: &Cluster, screen: &mut Screen) -> Result<Step, String> {
     for Member { node, .. } in &cluster.members {
         node.wait_joined(Duration::from_secs(10)).map_err(|error| error.to_string())?;
     }
-    let publish = || Topic::new(late, TOPIC)?.publish("v2 is live");
+    let publish = || late.topic(TOPIC)?.publish("v2 is live");
     let receive = |member: &Member, timeout| match member.messages.recv_timeout(timeout) {
         Ok(Delivery::Message(message)) if message.value.as_str() == Some("v2 is live") => Ok(()),
         Ok(other) => Err(format!("received {other:?}")),
@@ -267,7 +265,7 @@ fn set_shared_key_and_leave(
     let Member { name, node: leaver, .. } = cluster.take(cluster.members.len() - 2);
     let title = format!("{name} sets the shared key mode = \"fast\" and leaves");
     let act = || {
-        SharedKeys::new(&leaver)?.set("mode", "fast")?;
+        leaver.shared().set("mode", "fast")?;
         leaver.leave(Duration::from_secs(5))
     };
     let left = |node: &Node| sees_state(node, leaver.addr(), MemberState::Left);

@@ -61,7 +61,7 @@ fn client(seed: &str) -> Result<()> {
     measure(200_000, |_| {
         Ok(black_box(node.entry(node.addr(), "key")).map(drop).ok_or("no key")?)
     })?;
-    measure(100_000, |n| Ok(node.set("key", &n).map(drop)?))?;
+    measure(100_000, |n| Ok(node.set("key", n).map(drop)?))?;
     measure(10_000, |_| Ok(service.act::<Value>("cmd:echo,n:1").map(drop)?))?;
     Ok(node.leave(long)?)
 }

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use grapevine_cluster::sim::{Faults, Link, Scope, Sim};
 use grapevine_cluster::{
-    Builder, Delivery, Event, EventFilter, Node, SetOptions, SharedKeys, Subscription, Topic,
+    Builder, Delivery, Event, EventFilter, Node, SetOptions, Subscription, Topic,
 };
 
 use crate::Settings;
@@ -125,7 +125,7 @@ impl<'a> Run<'a> {
         }
         sim.run_for(SECOND * 40);
         let writer = nodes[if settings.has("remote") { lan as usize } else { 0 }].clone();
-        let topic = Topic::new(&writer, "news").expect("a valid name");
+        let topic = writer.topic("news").expect("a valid name");
         let members = nodes.into_iter().map(Member::new).collect();
         let published = Vec::new();
         Run {
@@ -188,15 +188,15 @@ impl<'a> Run<'a> {
     /// Plays the event that the members have to recover from.
     fn disturb(&mut self) {
         let settings = self.settings;
-        let table = SharedKeys::new(&self.writer).expect("a running node");
+        let table = self.writer.shared();
         for number in 0..settings.number("import", 0) {
-            table.set(&format!("setting/{number}"), &"x".repeat(200)).expect("room");
+            table.set(&format!("setting/{number}"), "x".repeat(200)).expect("room");
         }
         for number in 0..settings.number("large", 0) {
-            self.writer.set(&format!("large/{number}"), &format!("{number:060000}")).expect("room");
+            self.writer.set(&format!("large/{number}"), format!("{number:060000}")).expect("room");
         }
         for number in 0..settings.number("many", 0) {
-            self.writer.set(&format!("many/{number}"), &format!("{number:0200}")).expect("room");
+            self.writer.set(&format!("many/{number}"), format!("{number:0200}")).expect("room");
         }
         self.owed_messages += settings.number("burst", 0) as f64;
         self.publish();
@@ -228,7 +228,7 @@ impl<'a> Run<'a> {
                 && node.stats().shared_keys == imported + leases
                 && node.find("large/").len() == large
                 && (many == 0
-                    || node.get(self.writer.addr(), &format!("many/{}", many - 1)).is_some())
+                    || node.value(self.writer.addr(), &format!("many/{}", many - 1)).is_some())
         })
     }
 
@@ -258,9 +258,9 @@ impl<'a> Run<'a> {
     fn renew_leases(&self) {
         let lease = SetOptions::new().ttl(SECOND * 30);
         self.writer.set_with("lease", "10.0.0.1:80", lease).expect("room");
-        let table = SharedKeys::new(&self.writer).expect("a running node");
+        let table = self.writer.shared();
         for key in self.shared_leases() {
-            table.set_with(&key, &"x".repeat(200), lease).expect("room");
+            table.set_with(&key, "x".repeat(200), lease).expect("room");
         }
     }
 
@@ -272,9 +272,9 @@ impl<'a> Run<'a> {
         if !node.health().is_ready() {
             return false;
         }
-        let table = SharedKeys::new(node).expect("a running node");
-        node.get(self.writer.addr(), "lease").is_none()
-            || self.shared_leases().any(|key| table.get(&key).is_none())
+        let table = node.shared();
+        node.value(self.writer.addr(), "lease").is_none()
+            || self.shared_leases().any(|key| table.value(&key).is_none())
     }
 
     fn publish(&mut self) {
@@ -295,7 +295,7 @@ impl<'a> Run<'a> {
 
 impl Member {
     fn new(node: Node) -> Member {
-        let messages = Topic::new(&node, "news").expect("a valid name").subscribe();
+        let messages = node.topic("news").expect("a valid name").subscribe();
         let events = node.subscribe(EventFilter::all());
         Member { node, messages, events, first: None, latest: 0, delays: Vec::new(), missed: 0 }
     }

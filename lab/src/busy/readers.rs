@@ -28,7 +28,7 @@ fn cluster(settings: Settings, interval: Duration) -> Vec<Node> {
     }
     for node in &nodes {
         assert!(node.wait_until(Duration::from_secs(60), |node| {
-            node.members(&MemberFilter::alive().without_self()).len() == 3
+            node.members(MemberFilter::alive().without_self()).len() == 3
         }));
     }
     thread::sleep(Duration::from_secs(3));
@@ -72,7 +72,7 @@ pub fn run(settings: Settings) {
         }
         while start.elapsed().as_secs() < settings.number("for", 10) {
             let call = Instant::now();
-            node.set("load", &waits.len()).unwrap();
+            node.set("load", waits.len()).unwrap();
             waits.push(call.elapsed());
             thread::sleep(Duration::from_millis(20));
         }

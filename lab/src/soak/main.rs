@@ -122,7 +122,7 @@ impl Cluster {
             .interval(INTERVAL)
             .grace(GRACE)
             .limits(limits)
-            .initial("started", &true)
+            .initial("started", true)
             .start()
     }
 
@@ -221,7 +221,7 @@ fn act(
     // Only some nodes have a large value.
     let may_be_large = place.is_multiple_of(5);
     match rng.u32(..100) {
-        0..45 => drop(node.set(&format!("gauge/{}", rng.u64(..10)), &rng.f64())?),
+        0..45 => drop(node.set(&format!("gauge/{}", rng.u64(..10)), rng.f64())?),
         45..70 => {
             let ttl = Duration::from_millis(rng.u64(100..3_000));
             node.set_with(&format!("session/{number}"), "logged in", SetOptions::new().ttl(ttl))?;
@@ -267,12 +267,12 @@ fn compare(nodes: &[Node]) -> Result<usize, String> {
     let own: BTreeMap<PeerAddr, _> =
         nodes.iter().map(|node| (node.addr(), entries(node, node.addr()))).collect();
     for node in nodes {
-        let peers = node.members(&MemberFilter::alive().without_self());
+        let peers = node.members(MemberFilter::alive().without_self());
         if peers.len() + 1 != nodes.len() {
             return Err(format!(
                 "{node:?} sees {} peers alive: {:?}",
                 peers.len(),
-                node.members(&MemberFilter::all().without_self())
+                node.members(MemberFilter::all().without_self())
             ));
         }
         for owner in peers.iter().map(|member| member.peer) {

@@ -122,7 +122,7 @@ fn former_address_no_longer_makes_the_node_a_seed() {
 #[test]
 fn own_messages_arrive_once_across_a_change_of_address() {
     let node = Node::builder().start().unwrap();
-    let topic = crate::Topic::new(&node, "news").unwrap();
+    let topic = node.topic("news").unwrap();
     let messages = topic.subscribe();
     topic.publish("before").unwrap();
     change_address(&node, peer("127.0.0.2:9000"));

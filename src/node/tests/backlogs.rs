@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::protocol::state::STEPS;
 use crate::sim::Sim;
-use crate::{Node, SetOptions, SharedKeys, Topic};
+use crate::{Node, SetOptions};
 
 /// Compares the steps through sorted maps for each of few and of many writes. One member gets the
 /// writes at once, and another one joins afterward.
@@ -15,7 +15,7 @@ fn assert_linear(write: impl Fn(&Node, &str, &str)) {
         let writer = sim.start(Node::builder().send_budget(1 << 30)).unwrap();
         let start = || sim.start(Node::builder().seed(writer.addr())).unwrap();
         let reader = start();
-        let _messages = Topic::new(&reader, "news").unwrap().subscribe();
+        let _messages = reader.topic("news").unwrap().subscribe();
         sim.run_for(Duration::from_secs(5));
         STEPS.set(0);
         for number in 0..count {
@@ -44,12 +44,12 @@ fn backlog_of_values_takes_linear_time() {
 fn backlog_of_shared_keys_takes_linear_time() {
     for options in with_and_without_ttl() {
         assert_linear(|node, key, value| {
-            SharedKeys::new(node).unwrap().set_with(key, value, options).unwrap();
+            node.shared().set_with(key, value, options).unwrap();
         });
     }
 }
 
 #[test]
 fn backlog_of_messages_takes_linear_time() {
-    assert_linear(|node, _, value| Topic::new(node, "news").unwrap().publish(value).unwrap());
+    assert_linear(|node, _, value| node.topic("news").unwrap().publish(value).unwrap());
 }

@@ -77,8 +77,8 @@ fn assert_short_turns(node: &Node, lock: &Lock, limit: u64) {
         ("subscribe_with_state", |node| {
             drop(node.subscribe(EventFilter::all().with_current_state()))
         }),
-        ("members", |node| drop(node.members(&MemberFilter::all()))),
-        ("peers", |node| drop(node.members(&MemberFilter::all().without_self()))),
+        ("members", |node| drop(node.members(MemberFilter::all()))),
+        ("peers", |node| drop(node.members(MemberFilter::all().without_self()))),
         ("metrics", |node| drop(node.metrics())),
     ];
     for (name, read) in reads {
@@ -105,7 +105,7 @@ fn reads_of_many_members_take_turns() {
     let (node, lock) = node_of(engine, me, |_, _| ());
     assert_short_turns(&node, &lock, 16_000);
     assert_eq!(node.find("").len(), 100);
-    assert_eq!(node.members(&MemberFilter::all()).len(), 100);
+    assert_eq!(node.members(MemberFilter::all()).len(), 100);
 }
 
 #[test]
@@ -120,5 +120,5 @@ fn find_sees_a_map_at_one_moment_although_it_changes_meanwhile() {
     });
     let found = node.find("");
     assert_eq!([&found[500].value, &found[999].value], [&found[0].value; 2]);
-    assert_ne!(node.get(me, "key-00000").as_ref(), Some(&found[0].value));
+    assert_ne!(node.value(me, "key-00000").as_ref(), Some(&found[0].value));
 }

@@ -270,7 +270,7 @@ impl Context {
     /// Whether every member could reach this peer. A loopback address means a different node on
     /// each host, so either all members use loopback addresses or none does.
     pub(crate) fn can_reach(&self, peer: PeerAddr) -> bool {
-        let is_loopback = |peer: PeerAddr| peer.socket_addr().ip().is_loopback();
+        let is_loopback = |peer: PeerAddr| peer.ip().is_loopback();
         peer.unreachable_because().is_none() && is_loopback(peer) == is_loopback(self.me())
     }
 
@@ -556,7 +556,7 @@ mod tests {
             let drawn: std::collections::BTreeSet<PeerAddr> = cx.sample(3).into_iter().collect();
             assert_eq!(drawn.len(), 3);
             for peer in drawn {
-                counts[usize::from(peer.socket_addr().port()) - 1] += 1;
+                counts[usize::from(peer.port()) - 1] += 1;
             }
         }
         assert!(counts.iter().all(|count| (2_700..3_300).contains(count)), "{counts:?}");

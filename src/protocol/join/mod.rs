@@ -257,8 +257,7 @@ impl Joiner {
             return false;
         };
         // A genuine echo was sent to this node's own port, and comes back immediately.
-        let is_own_port =
-            to.port() == cx.me().socket_addr().port() || to.port() == cx.config.bind.port();
+        let is_own_port = to.port() == cx.me().port() || to.port() == cx.config.bind.port();
         let is_prompt = cx.now - sent <= MAX_ECHO_DELAY;
         let is_replay = *answer == Answer::Echo && !(is_own_port && is_prompt);
         if !is_replay {

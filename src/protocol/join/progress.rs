@@ -134,7 +134,7 @@ impl Join {
 
     /// The address that makes this node a seed, if it could also lead to other hosts.
     pub(super) fn alias(&self, me: PeerAddr) -> Option<PeerAddr> {
-        self.listed_as.filter(|addr| *addr != me && !addr.socket_addr().ip().is_loopback())
+        self.listed_as.filter(|addr| *addr != me && !addr.ip().is_loopback())
     }
 
     pub(super) fn began(&self) -> Instant {
@@ -478,7 +478,7 @@ impl Join {
         } else if self.seeds.iter().any(Seed::has_silent_address) {
             let causes = "no node is running there, UDP is blocked, or the encryption keys differ";
             parts.push(format!("perhaps {causes}"));
-            let is_on_loopback = cx.me().socket_addr().ip().is_loopback();
+            let is_on_loopback = cx.me().ip().is_loopback();
             if is_on_loopback && self.seeds.iter().any(Seed::has_silent_loopback_address) {
                 let text = "this node is on loopback, so a seed that advertises a network address \
                             ignores it (in that case, set `seed` to that address, and `bind` to \

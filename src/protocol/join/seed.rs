@@ -354,7 +354,7 @@ impl Address {
 
     /// `is_provisional` tells whether `me` is a placeholder.
     fn report(&self, me: PeerAddr, is_provisional: bool) -> String {
-        let is_on_loopback = me.socket_addr().ip().is_loopback() && !is_provisional;
+        let is_on_loopback = me.ip().is_loopback() && !is_provisional;
         let outcome: &dyn fmt::Display = match &self.answer {
             _ if self.is_own(me) => &"is this node itself",
             Answer::Member(peer) if *peer == self.addr.into() => &"has answered",

@@ -595,7 +595,7 @@ mod tests {
 
     fn ports(members: &Members, from: u16, to: Option<u16>) -> Vec<u16> {
         let span = Span { from: peer(from), to: to.map(peer) };
-        members.live(span).map(|(peer, _)| peer.socket_addr().port()).collect()
+        members.live(span).map(|(peer, _)| peer.port()).collect()
     }
 
     #[test]
@@ -648,7 +648,7 @@ mod tests {
                 }
                 0 => members.remove(one),
                 1 | 2 if members.get(one).is_none() => {
-                    members.insert(now, &record(one.socket_addr().port(), step))
+                    members.insert(now, &record(one.port(), step))
                 }
                 3 => drop(
                     members.change(one, |member| member.restart(now, &record(1, step + 1), |_| ())),

@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock, OnceLock, RwLock, mpsc};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{env, panic, process, thread};
 
-use grapevine_cluster::{Node, SharedKeys, Topic};
+use grapevine_cluster::Node;
 use grapevine_embed::settings::Settings;
 use grapevine_service::{ActError, Context, Failure, Service};
 use serde_json::{Value, json};
@@ -64,8 +64,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 /// Watches the shared keys, subscribes, and starts to carry out the operations in `commands`.
 fn share(node: &Node, commands: mpsc::Receiver<String>) -> Result<(), grapevine_cluster::Error> {
     record("following", "-", json!({}));
-    let shared = SharedKeys::new(node)?;
-    let topic = Topic::new(node, "chaos")?;
+    let shared = node.shared();
+    let topic = node.topic("chaos")?;
     let changes = shared.watch("");
     let deliveries = topic.subscribe();
     node.wait_joined(3 * WAIT)?;
@@ -87,9 +87,9 @@ fn share(node: &Node, commands: mpsc::Receiver<String>) -> Result<(), grapevine_
             let [verb, id, key] = words[..] else { panic!("{command}") };
             let value: u64 = id.parse().unwrap();
             let outcome = match verb {
-                "set" => shared.set(key, &value).and_then(|write| write.wait_replicated(WAIT)),
+                "set" => shared.set(key, value).and_then(|write| write.wait_replicated(WAIT)),
                 "delete" => shared.delete(key).and_then(|write| write.wait_replicated(WAIT)),
-                "publish" => topic.publish(&value),
+                "publish" => topic.publish(value),
                 _ => Ok(()),
             };
             let report = match outcome {

@@ -107,7 +107,7 @@ impl Parts {
         http: Option<HttpSettings>,
     ) -> Result<Parts, Error> {
         let keys = Keys::start(settings.key_file.as_ref(), node)?;
-        let shared = SharedKeys::new(node)?;
+        let shared = node.shared();
         let service = services::start(settings.service.clone(), &commands, node)?;
         let http = http.map(|http| HttpServer::start(http.listen, http.token_file, &service));
         Ok(Parts { http: http.transpose()?, service, shared, keys, commands })

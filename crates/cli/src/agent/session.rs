@@ -9,7 +9,6 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
-use grapevine_cluster::Topic;
 use grapevine_cluster::support::hang_up;
 use grapevine_service::log_limited;
 use grapevine_service::logging::SLOW;
@@ -528,7 +527,7 @@ impl Session {
 
     fn subscribe(&mut self, id: &RawValue, request: &Subscribe) -> Result<Outcome, ReplyError> {
         self.agent.node.ensure_running()?;
-        let topic = Topic::new(&self.agent.node, &request.topic)?;
+        let topic = self.agent.node.topic(&request.topic)?;
         // If the old and the new stream overlapped, a message could be written twice.
         self.stop_following();
         Ok(Outcome::Stream(request.open(&self.agent, &topic, id)))

@@ -140,7 +140,7 @@ impl Pages {
         let history = History::record(service)?;
         Ok(Pages {
             service: service.clone(),
-            shared: SharedKeys::new(service.node()).map_err(std::io::Error::other)?,
+            shared: service.node().shared(),
             history,
             metrics: Cached::default(),
             members: Cached::default(),
@@ -195,7 +195,7 @@ impl Pages {
                 ListedMember { line, offers }
             };
             let lines: Vec<ListedMember> =
-                node.members(&MemberFilter::all()).into_iter().map(line).collect();
+                node.members(MemberFilter::all()).into_iter().map(line).collect();
             serde_json::to_string(&lines).unwrap_or_default()
         });
         let (events, last) = self.history.lock().after(after);

@@ -52,7 +52,7 @@ impl Reply {
         });
         let missing = missing.collect();
         // A duplicate needs the keys as well.
-        let alive = node.members(&MemberFilter::in_state(MemberState::Alive)).len();
+        let alive = node.members(MemberFilter::in_state(MemberState::Alive)).len();
         let encryption = node.security().keyring().map(|keyring| keyring.encryption().as_str());
         Reply::Keyring(KeyringLine { keyring, missing, alive, encryption, key_file, saved })
     }

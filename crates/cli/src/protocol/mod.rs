@@ -214,7 +214,7 @@ pub struct MemberLine {
 
 impl MemberLine {
     pub fn new(node: &Node, info: Member, keys: &[String]) -> MemberLine {
-        let value = |key: &String| Some((key.clone(), node.get(info.peer, key)?));
+        let value = |key: &String| Some((key.clone(), node.value(info.peer, key)?));
         MemberLine { values: keys.iter().filter_map(value).collect(), info }
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use fastrand::Rng;
-use grapevine_cluster::{Node, SetOptions, SharedKeys, Topic, Value};
+use grapevine_cluster::{Node, SetOptions, Value};
 use grapevine_service::{Failure, Pattern, Service, json};
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -162,14 +162,14 @@ fn start_streams(agent: &Agent, node: &Node) -> Vec<Process> {
     {
         streams.extend(FORMS.map(|form| agent.start_command(&[command, form].concat())));
     }
-    SharedKeys::new(node).unwrap().set("first", &0).unwrap();
-    let topic = Topic::new(node, ESCAPES).unwrap();
+    node.shared().set("first", 0).unwrap();
+    let topic = node.topic(ESCAPES).unwrap();
     let mut round = 0;
     for stream in &streams {
         until("a subscription", || {
             round += 1;
-            node.set("first", &round).unwrap();
-            topic.publish_timeout(&round, LONG).unwrap();
+            node.set("first", round).unwrap();
+            topic.publish_timeout(round, LONG).unwrap();
             stream.lines.recv_timeout(Duration::from_millis(200)).is_ok()
         });
     }
@@ -179,8 +179,8 @@ fn start_streams(agent: &Agent, node: &Node) -> Vec<Process> {
 /// Returns the keys that won't expire during the test.
 fn write(member: &Service, values: Vec<Vec<u8>>, rng: &mut Rng) -> Vec<String> {
     let node = member.node();
-    let shared = SharedKeys::new(node).unwrap();
-    let topic = Topic::new(node, ESCAPES).unwrap();
+    let shared = node.shared();
+    let topic = node.topic(ESCAPES).unwrap();
     let write = |key: &str, bytes: Vec<u8>, ttl: Option<Duration>| {
         let value = Value::from_msgpack(bytes);
         node.set_with(key, value.clone(), SetOptions::new().ttl(ttl)).unwrap();

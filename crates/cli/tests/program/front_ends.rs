@@ -29,7 +29,7 @@ fn rows(part: &str) -> Vec<Row> {
 }
 
 fn assert_both_have(row: &Row, node: &Node, agent: &Agent) {
-    assert_eq!(node.get(node.addr(), "k").unwrap().to_string(), row.value);
+    assert_eq!(node.value(node.addr(), "k").unwrap().to_string(), row.value);
     let mut talk = agent.connect();
     talk.send("{\"do\": \"get\", \"key\": \"k\"}\n");
     let reply = talk.raw_line();

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use grapevine_cluster::{Error, MemberFilter, Name, SharedKeys, Topic};
+use grapevine_cluster::{Error, MemberFilter, Name};
 use grapevine_embed::settings::Settings;
 use grapevine_service::{ActError, Failure, Message, Service};
 use serde::Deserialize;
@@ -103,7 +103,7 @@ fn start(pairs: &[(&str, &str)]) -> Service {
 
 fn check_operations(perform: impl Fn(&Row) -> Result<Value, Code> + Sync, join: impl FnOnce(&str)) {
     let other = start(&[("name", "other"), ("listen", "127.0.0.1:0"), ("set", "role=db")]);
-    SharedKeys::new(other.node()).unwrap().set("mode", "fast").unwrap();
+    other.node().shared().set("mode", "fast").unwrap();
     other.add("cmd:ok", |_: Message| Ok([1])).unwrap();
     let check = |row: Row| {
         let expected = row.error.clone().map(Code).map_or(Ok(row.result.clone()), Err);
@@ -135,14 +135,14 @@ fn in_library(service: &Service, row: &Row) -> Result<Value, Code> {
 
 fn perform(service: &Service, row: &Row) -> Result<Value, Code> {
     let node = service.node();
-    let shared = SharedKeys::new(node)?;
+    let shared = node.shared();
     let key = &*row.key;
     let member = row.member.as_deref().map_or(node.name(), Name::from);
     let filter = MemberFilter::alive().with_key(key);
     Ok(match &*row.name {
         "set" => node.set(key, &row.value).map(|_| Value::Null)?,
         "delete" => node.delete(key).map(|_| Value::Null)?,
-        "get" => json!(node.get(member, key)),
+        "get" => json!(node.value(member, key)),
         "entry" => json!(node.entry(member, key).map(|it| (it.key, it.value))),
         "find" => each(&json!(node.find(key)), "value"),
         "find_key" => each(&json!(node.find_key(key)), "value"),
@@ -153,10 +153,10 @@ fn perform(service: &Service, row: &Row) -> Result<Value, Code> {
         }
         "shared_set" => shared.set(key, &row.value).map(|_| Value::Null)?,
         "shared_delete" => shared.delete(key).map(|_| Value::Null)?,
-        "shared_get" => json!(shared.get(key)),
+        "shared_get" => json!(shared.value(key)),
         "shared_entry" => json!(shared.entry(key).map(|it| (it.key, it.value))),
         "shared_list" => each(&json!(shared.list(key)), "value"),
-        "publish" => Topic::new(node, key)?.publish(&row.value).map(|()| Value::Null)?,
+        "publish" => node.topic(key)?.publish(&row.value).map(|()| Value::Null)?,
         "ping" => json!(node.ping(key, LONG)?),
         "join" => node.join([key], Duration::from_millis(20)).map(|()| Value::Null)?,
         "act" => service.act(key)?,

@@ -315,11 +315,8 @@ impl Directory {
 
     /// Refreshes every node's actions.
     pub(crate) fn refresh_all(&self, node: &Node) {
-        let mut peers: Vec<PeerAddr> = node
-            .members(&MemberFilter::all().without_self())
-            .iter()
-            .map(|info| info.peer)
-            .collect();
+        let mut peers: Vec<PeerAddr> =
+            node.members(MemberFilter::all().without_self()).iter().map(|info| info.peer).collect();
         // Include the nodes that are no longer members: `refresh` removes their actions.
         for source in self.state.lock().known.keys() {
             if let Source::Node(peer) = source {
@@ -639,7 +636,7 @@ fn read(peer: PeerAddr, published: &Advertisement) -> Result<Advertised, String>
     let mut addr: SocketAddr =
         published.addr.parse().map_err(|_| format!("{:?} is not ADDRESS:PORT", published.addr))?;
     if addr.ip().is_unspecified() {
-        addr.set_ip(peer.socket_addr().ip());
+        addr.set_ip(peer.ip());
     }
     if addr.port() == 0 {
         return Err("the port is 0".to_owned());

@@ -177,13 +177,13 @@ fn a_service_that_cannot_listen_never_joins() {
     // After this member has joined, traces of the others would be visible.
     let last = join(&seed, Service::builder());
     until("the last one is alive", || {
-        seed.node().members(&MemberFilter::alive()).iter().any(|it| it.peer == last.node().addr())
+        seed.node().members(MemberFilter::alive()).iter().any(|it| it.peer == last.node().addr())
     });
     assert_eq!(
-        seed.node().members(&MemberFilter::all().without_self()).len(),
+        seed.node().members(MemberFilter::all().without_self()).len(),
         1,
         "{:?}",
-        seed.node().members(&MemberFilter::all().without_self())
+        seed.node().members(MemberFilter::all().without_self())
     );
 }
 

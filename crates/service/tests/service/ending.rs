@@ -388,11 +388,11 @@ fn closing_races_with_added_actions() {
                 (0..).take_while(|n| service.remove(json!({"n": n % 50})).is_ok()).count()
             });
             until("actions are advertised", || {
-                node.get(node.addr(), "grapevine/service").is_some()
+                node.value(node.addr(), "grapevine/service").is_some()
             });
             service.close();
         });
-        assert!(node.get(node.addr(), "grapevine/service").is_none());
+        assert!(node.value(node.addr(), "grapevine/service").is_none());
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use grapevine_cluster::{Health, Limits, SharedKeys};
+use grapevine_cluster::{Health, Limits};
 use grapevine_service::{ActError, Failure, Service};
 use serde_json::{Value, json};
 
@@ -49,7 +49,7 @@ fn joining_replicas_only_get_the_calls_that_nobody_else_takes() {
     let _others = with_others();
     let caller = first(Service::builder());
     // The replicas can't finish their join, because they have no room for the shared keys.
-    let shared = SharedKeys::new(caller.node()).unwrap();
+    let shared = caller.node().shared();
     for key in 0..3 {
         shared.set(&key.to_string(), "x".repeat(50_000).as_str()).unwrap();
     }

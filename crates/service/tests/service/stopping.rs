@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Instant;
 
-use grapevine_cluster::{Error, Health, SharedKeys, Topic};
+use grapevine_cluster::{Error, Health};
 use grapevine_service::{ActError, Context, Service};
 use serde_json::{Value, json};
 
@@ -42,8 +42,8 @@ fn leave_ends_although_calls_keep_coming_in_both_directions() {
     let outsider = &first(Service::builder());
     outsider.client(&crate::harness::plain_addr(leaving).to_string(), "at:home").unwrap();
     let node = leaving.node();
-    let topic = Topic::new(node, "news").unwrap();
-    let shared = SharedKeys::new(node).unwrap();
+    let topic = node.topic("news").unwrap();
+    let shared = node.shared();
     thread::scope(|scope| {
         for message in ["at:peer", "at:peer", "at:home", "at:home"] {
             let act = move |_| leaving.act::<Value>(message);
@@ -51,9 +51,9 @@ fn leave_ends_although_calls_keep_coming_in_both_directions() {
             scope.spawn(|| assert!(first_error(|_| outsider.act::<Value>("at:home")).is_not_run()));
         }
         let writers = [
-            scope.spawn(|| first_error(|number| topic.publish(&number))),
-            scope.spawn(|| first_error(|number| node.set("own", &number))),
-            scope.spawn(|| first_error(|it| shared.set("shared", &it)?.wait_replicated(LONG))),
+            scope.spawn(|| first_error(|number| topic.publish(number))),
+            scope.spawn(|| first_error(|number| node.set("own", number))),
+            scope.spawn(|| first_error(|it| shared.set("shared", it)?.wait_replicated(LONG))),
         ];
         until("they work", || leaving.stats().requests > 8 && node.stats().messages_published > 0);
         let begun = Instant::now();
@@ -63,7 +63,7 @@ fn leave_ends_although_calls_keep_coming_in_both_directions() {
             assert!(matches!(writer.join().unwrap(), Error::Stopped));
         }
     });
-    assert_eq!(staying.node().get(node.addr(), "own"), node.get(node.addr(), "own"));
+    assert_eq!(staying.node().value(node.addr(), "own"), node.value(node.addr(), "own"));
 }
 
 #[test]
@@ -78,9 +78,9 @@ fn handler_can_use_a_node_that_is_no_longer_ready() {
     let handle = leaving.clone();
     let order = move |_: Value| {
         handle.act::<Value>("step:wait")?;
-        handle.node().set("own", &1)?;
-        SharedKeys::new(handle.node())?.set("shared", &1)?;
-        Topic::new(handle.node(), "news")?.publish(&1)?;
+        handle.node().set("own", 1)?;
+        handle.node().shared().set("shared", 1)?;
+        handle.node().topic("news")?.publish(1)?;
         let context = Context::current().unwrap();
         thread::scope(|scope| {
             scope.spawn(|| handle.act::<Value>("step:home").unwrap());

@@ -6,7 +6,7 @@
 
 use grapevine_cluster::internals::{START_MS, ValueId, with_core};
 use grapevine_cluster::sim::Sim;
-use grapevine_cluster::{Builder, Error, SetOptions, SharedKeys};
+use grapevine_cluster::{Builder, Error, SetOptions};
 
 use super::input::split;
 use super::invariants;
@@ -40,7 +40,7 @@ pub fn check(input: &[u8]) -> Option<usize> {
             return None;
         }
     };
-    let shared = SharedKeys::new(&node).unwrap();
+    let shared = node.shared();
     let restored = shared.list("").len();
     sim.run_for(secs(2));
     // NTP corrects a clock that is behind.
@@ -54,7 +54,7 @@ pub fn check(input: &[u8]) -> Option<usize> {
     sim.cut_power(&node);
     let node = sim.start_with_clock(host(), corrected_ms).expect("it can read its own files");
     if was_written {
-        let value = SharedKeys::new(&node).unwrap().get("mode").expect("the write was saved");
+        let value = node.shared().value("mode").expect("the write was saved");
         assert_eq!(value.as_str(), Some("new"));
     }
     Some(restored)
@@ -67,10 +67,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
     // The first save of each run is a snapshot.
     let run = |mode| {
         let node = sim.start(host()).unwrap();
-        let shared = SharedKeys::new(&node).unwrap();
+        let shared = node.shared();
         sim.run_for(secs(5));
         shared.set("mode", mode).unwrap();
-        shared.set_with("brief", &1, SetOptions::new().ttl(secs(60))).unwrap();
+        shared.set_with("brief", 1, SetOptions::new().ttl(secs(60))).unwrap();
         shared.delete("old").unwrap();
         node.stop();
         sim.engine().files(DIRECTORY).clone()

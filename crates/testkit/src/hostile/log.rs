@@ -5,7 +5,7 @@
 //! there. A length of zero truncates the file instead.
 
 use grapevine_cluster::sim::Sim;
-use grapevine_cluster::{Error, SharedKeys, Value};
+use grapevine_cluster::{Error, Value};
 
 use super::files::{DIRECTORY, SEPARATOR, TABLE, host};
 use super::input::split;
@@ -19,7 +19,7 @@ pub fn check(input: &[u8]) -> Option<bool> {
     let values: Vec<Value> = parts.take(20).map(binary).collect();
     let sim = Sim::new(1);
     let node = sim.start(host()).unwrap();
-    let shared = SharedKeys::new(&node).unwrap();
+    let shared = node.shared();
     for (key, value) in values.iter().enumerate() {
         shared.set(&key.to_string(), value).ok()?.wait_replicated(secs(1)).unwrap();
     }
@@ -37,10 +37,10 @@ pub fn check(input: &[u8]) -> Option<bool> {
 
     match sim.start(host()) {
         Ok(node) => {
-            let shared = SharedKeys::new(&node).unwrap();
+            let shared = node.shared();
             assert_eq!(shared.list("").len(), values.len());
             for (key, value) in values.into_iter().enumerate() {
-                assert_eq!(shared.get(&key.to_string()), Some(value));
+                assert_eq!(shared.value(&key.to_string()), Some(value));
             }
             Some(true)
         }

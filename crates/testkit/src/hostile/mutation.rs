@@ -285,7 +285,7 @@ fn address(number: usize, other: u16) -> Vec<u8> {
     let v6 = |ip: [u16; 8], port: u16| {
         [&ip.map(u16::to_be_bytes).concat()[..], &port.to_be_bytes()].concat()
     };
-    let of = |at: u8| v4([10, 0, 0, at], peer(at).socket_addr().port());
+    let of = |at: u8| v4([10, 0, 0, at], peer(at).port());
     match number % 16 {
         0 | 1 => of(2),
         2 => of(1),

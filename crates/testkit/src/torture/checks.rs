@@ -80,7 +80,7 @@ impl Run<'_> {
         let watched = tables.watch.differs_from(&found);
         let stats = node.stats();
         let miscounted = tables.incidents.differ_from(&stats);
-        let owners = node.owners("any key", usize::MAX, &MemberFilter::alive());
+        let owners = node.owners("any key", usize::MAX, MemberFilter::alive());
         let lost = tables.events.alive().iter().find(|(name, peer)| {
             let has_role = found.iter().any(|it| it.name == **name && &*it.key == "role");
             !has_role || !owners.contains(peer)
@@ -175,8 +175,8 @@ impl Run<'_> {
         let node = &self.processes[id].node;
         let peer = self.processes[other].peer;
         !self.processes[id].lists_as_alive(&self.processes[other])
-            || node.get(peer, "id") == Value::encode(&other).ok()
-                && node.get(peer, "blob").is_some()
+            || node.value(peer, "id") == Value::encode(&other).ok()
+                && node.value(peer, "blob").is_some()
     }
 
     fn check_hearsay(&mut self, id: usize, other: usize, time: Instant) {
@@ -270,7 +270,7 @@ impl Run<'_> {
                 continue;
             }
             let selected = reader.node.member(&original.name).map(|info| info.peer);
-            let owners = reader.node.owners("any key", usize::MAX, &MemberFilter::alive());
+            let owners = reader.node.owners("any key", usize::MAX, MemberFilter::alive());
             let has_kept_it = selected == Some(original.peer) && !owners.contains(&clone.peer);
             let problem = format!("{} selects {selected:?}; the owners are {owners:?}", clone.name);
             self.check(Rule::FirstKeepsTheName, id, (!has_kept_it).then_some(problem));
@@ -349,7 +349,7 @@ impl Run<'_> {
         let process = &self.processes[id];
         // A peer with the same name is forgotten as soon as it leaves.
         let has_met_a_peer = process.forgotten.keys().any(|other| *other != id)
-            || !process.node.members(&MemberFilter::all().without_self()).is_empty();
+            || !process.node.members(MemberFilter::all().without_self()).is_empty();
         if process.seeds.is_empty() || has_met_a_peer {
             return;
         }
@@ -642,7 +642,7 @@ fn search_that_differs(node: &Node, found: &[Entry]) -> Option<&'static str> {
     if node.find_key("a") != with_key_a {
         return Some("find_key");
     }
-    let mut members = node.members_with_entries(&MemberFilter::alive(), "");
+    let mut members = node.members_with_entries(MemberFilter::alive(), "");
     members.sort_by_key(|(member, _)| member.peer);
     if !members.iter().flat_map(|(_, entries)| entries).eq(found) {
         return Some("members_with_entries");

@@ -230,8 +230,8 @@ impl Run<'_> {
         let owners = |Process { node, .. }: &Process| {
             ["a", "b", "c"].map(|key| {
                 [
-                    node.owners(key, 3, &MemberFilter::alive()),
-                    node.spread_owners(key, 3, &MemberFilter::alive()),
+                    node.owners(key, 3, MemberFilter::alive()),
+                    node.spread_owners(key, 3, MemberFilter::alive()),
                 ]
             })
         };
@@ -249,7 +249,7 @@ impl Run<'_> {
             let found = owners(&self.processes[id]);
             let problem = (found != expected).then(|| format!("{found:?}, not {expected:?}"));
             self.check(Rule::OwnersAgree, id, problem);
-            let members = self.processes[id].node.members(&MemberFilter::all());
+            let members = self.processes[id].node.members(MemberFilter::all());
             let (alive, others): (Vec<_>, Vec<_>) =
                 members.iter().partition(|info| info.state == MemberState::Alive);
             let leftover = others.iter().find(|old| alive.iter().any(|new| new.name == old.name));

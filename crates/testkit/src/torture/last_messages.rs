@@ -3,7 +3,6 @@
 //! `Delivery::Missed` doesn't say whose messages it stands for, so during the faults, the notice
 //! for one loss hides the lack of another. This check has a quiet cluster to itself.
 
-use grapevine_cluster::Topic;
 use grapevine_cluster::internals::Violation;
 
 use crate::checker::Rule;
@@ -22,7 +21,7 @@ impl Run<'_> {
         }
         let id = subscribers.remove(self.processes.len() % subscribers.len());
         let topic_of =
-            |id: usize| Topic::new(&self.processes[id].node, TOPIC).expect("the node is running");
+            |id: usize| self.processes[id].node.topic(TOPIC).expect("the node is running");
         let topic = topic_of(id);
         let subscriptions: Vec<_> =
             subscribers.iter().map(|id| topic_of(*id).subscribe()).collect();

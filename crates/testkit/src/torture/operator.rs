@@ -414,10 +414,10 @@ impl Run<'_> {
             [0, 3_000, 0, 40_000, 0][(self.torture.plan.seed as usize / 7 + member) % 5];
         let mut builder = Builder::from(config)
             .bind(peer.socket_addr())
-            .initial("id", &id)
+            .initial("id", id)
             .initial("role", "web")
-            .initial("blob", &"x".repeat(self.size_that_fits(blob_bytes)))
-            .initial(format!("only of {name}"), &true);
+            .initial("blob", "x".repeat(self.size_that_fits(blob_bytes)))
+            .initial(format!("only of {name}"), true);
         for seed in &seeds {
             if self.torture.deployment.has_inventory && seed.parse::<PeerAddr>().is_err() {
                 self.count(Operation::SeedLookup);
@@ -644,7 +644,7 @@ impl Run<'_> {
         let process = &mut self.processes[id];
         process.is_paused = true;
         let is_unknown =
-            process.forgotten.is_empty() && process.node.members(&MemberFilter::all()).len() == 1;
+            process.forgotten.is_empty() && process.node.members(MemberFilter::all()).len() == 1;
         process.was_frozen_before_known |= is_unknown && matches!(clock, SuspendedClock::Stops);
         match clock {
             SuspendedClock::Runs => self.engine().pause(self.processes[id].peer),
@@ -696,7 +696,7 @@ impl Run<'_> {
         for (hostname, members) in [(FIRST, first), (ALL, 0..self.members.len())] {
             let peers: Vec<PeerAddr> =
                 members.filter(is_listed).map(|member| self.members[member].address).collect();
-            self.sim.set_hostname(hostname, peers.iter().map(|peer| peer.socket_addr().ip()));
+            self.sim.set_hostname(hostname, peers.iter().map(|peer| peer.ip()));
             self.inventory.set(hostname, &peers);
             published.extend(peers);
         }

@@ -159,5 +159,5 @@ fn replace_session(node: &Node, key: &str) {
             let _ = node.delete(&entry.key);
         }
     }
-    let _ = node.set(key, &true);
+    let _ = node.set(key, true);
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use grapevine_cluster::internals::Violation;
-use grapevine_cluster::{Error, Node, SharedKeys};
+use grapevine_cluster::{Error, Node};
 
 use crate::checker::Rule;
 use crate::liar::FORGED_PREFIX;
@@ -60,7 +60,7 @@ impl Run<'_> {
 
 /// Returns the number of keys that count toward the quota afterward, although nobody can see them.
 fn delete_forged_keys(node: &Node) -> Result<usize, Error> {
-    let shared = SharedKeys::new(node)?;
+    let shared = node.shared();
     for entry in shared.list(FORGED_PREFIX) {
         shared.delete(&entry.key)?;
     }

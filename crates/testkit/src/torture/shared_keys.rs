@@ -90,7 +90,7 @@ impl Run<'_> {
         if process.shared.is_some() {
             return;
         }
-        let Ok(handle) = SharedKeys::new(&process.node) else { return };
+        let handle = process.node.shared();
         process.shared = Some(SharedUser {
             table: WatchTable::new(&handle),
             slow_table: WatchTable::new(&handle),
@@ -121,18 +121,19 @@ impl Run<'_> {
                 let size_of = |key: &str, bytes| key.len() + bytes + STORED_OVERHEAD_BYTES;
                 let used: usize =
                     others().map(|it| size_of(&it.key, it.value.as_msgpack().len())).sum();
-                let lacks_slot = user.handle.get(&key).is_none() && listed.len() >= limits.keys / 4;
+                let lacks_slot =
+                    user.handle.value(&key).is_none() && listed.len() >= limits.keys / 4;
                 lacks_slot || used + size_of(&key, bytes) > limits.map_bytes / 4
             }
             Content::Tombstone => false,
         };
         let (operation, result) = match content {
             Content::Value { bytes, ttl: None } => {
-                (Operation::SetShared, user.handle.set(&key, &numbered(number, bytes)))
+                (Operation::SetShared, user.handle.set(&key, numbered(number, bytes)))
             }
             Content::Value { bytes, ttl: Some(ttl) } => {
                 let options = SetOptions::new().ttl(ttl);
-                let result = user.handle.set_with(&key, &numbered(number, bytes), options);
+                let result = user.handle.set_with(&key, numbered(number, bytes), options);
                 (Operation::SetSharedWithTtl, result)
             }
             Content::Tombstone => (Operation::DeleteShared, user.handle.delete(&key)),
@@ -155,7 +156,7 @@ impl Run<'_> {
         let Some(user) = &self.processes[id].shared else { return };
         let write = &self.writes[number];
         let is_gone = matches!(write.content, Content::Tombstone);
-        let read = user.handle.get(&write.key).map(|value| number_of(&value));
+        let read = user.handle.value(&write.key).map(|value| number_of(&value));
         let before = user.seen.get(&write.key).map(|seen| &self.writes[seen.write]);
         let unbeaten = before.filter(|before| before.rank >= write.rank);
         let problem = if read != (!is_gone).then_some(Some(number)) {
@@ -220,7 +221,7 @@ impl Run<'_> {
         for key in user.table.catch_up().into_iter().filter(|key| !key.starts_with(FORGED_PREFIX)) {
             let Some(user) = &self.processes[id].shared else { return };
             let seen = user.seen.get(&key).copied();
-            let result = match user.handle.get(&key) {
+            let result = match user.handle.value(&key) {
                 Some(value) => self.explain_value(&key, &value, seen).map(Some),
                 None => self.explain_absence(seen),
             };
@@ -413,7 +414,7 @@ impl Run<'_> {
     /// Whether the writer knows of peers, but no other process has had this write or a later one.
     fn is_only_at_writer(&self, write: &Write) -> bool {
         let Some(rank) = &write.rank else { return false };
-        let peers = self.processes[write.writer].node.members(&MemberFilter::all().without_self());
+        let peers = self.processes[write.writer].node.members(MemberFilter::all().without_self());
         let has_it = |(id, it): (usize, &Process)| id != write.writer && it.has(&write.key, rank);
         peers.iter().any(|it| matches!(it.state, MemberState::Alive | MemberState::Failed))
             && !self.processes.iter().enumerate().any(has_it)

@@ -112,7 +112,7 @@ impl Run<'_> {
     /// Writes a value of this size, or as much as the map has room for.
     fn check_spreading(&mut self, writer: usize, mut bytes: usize) -> Result<(), Violation> {
         let node = self.processes[writer].node.clone();
-        while node.set("blob", &"y".repeat(bytes)).is_err() {
+        while node.set("blob", "y".repeat(bytes)).is_err() {
             if bytes == 0 {
                 return Ok(());
             }
@@ -122,7 +122,7 @@ impl Run<'_> {
         let value = Value::encode(&"y".repeat(bytes)).ok();
         let limit = self.time_to_spread(bytes);
         let late =
-            self.first_late(limit, |reader| reader.node.get(node.addr(), "blob") == value)?;
+            self.first_late(limit, |reader| reader.node.value(node.addr(), "blob") == value)?;
         let problem = late.map(|peer| format!("{peer} lacks its {bytes} bytes after {limit:.1?}"));
         self.check(Rule::ChangesSpreadInTime, writer, problem);
         Ok(())

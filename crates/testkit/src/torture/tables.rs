@@ -86,7 +86,7 @@ impl EventTable {
 
     fn read_state(&mut self, node: &Node) {
         self.alive = live_names(node);
-        for info in node.members(&MemberFilter::all()) {
+        for info in node.members(MemberFilter::all()) {
             self.entries.extend(node.entries(&info.name).iter().map(row));
         }
     }
@@ -188,7 +188,7 @@ impl Incidents {
 
 /// The names of the live peers, each with the address of its holder.
 fn live_names(node: &Node) -> BTreeMap<Name, PeerAddr> {
-    let mut peers = node.members(&MemberFilter::all());
+    let mut peers = node.members(MemberFilter::all());
     peers.retain(|info| info.state == MemberState::Alive && !info.duplicate && !info.is_self);
     peers.into_iter().map(|info| (info.name, info.peer)).collect()
 }

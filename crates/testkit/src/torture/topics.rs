@@ -56,7 +56,7 @@ impl Run<'_> {
         if !process.topics.is_empty() {
             return;
         }
-        let handles = TOPICS.iter().flat_map(|name| Topic::new(&process.node, name));
+        let handles = TOPICS.iter().flat_map(|name| process.node.topic(name));
         let users = handles.map(|handle| TopicUser {
             subscription: handle.subscribe(),
             handle,
@@ -93,7 +93,7 @@ impl Run<'_> {
     pub(super) fn publish(&mut self, id: usize, topic: usize, bytes: usize) {
         let Some(user) = self.processes[id].topics.get(topic) else { return };
         let number = self.publications.len();
-        let result = user.handle.publish_timeout(&numbered(number, bytes), Duration::ZERO);
+        let result = user.handle.publish_timeout(numbered(number, bytes), Duration::ZERO);
         let was_accepted = result.is_ok();
         let publication = Publication { topic, publisher: id, at: self.now(), bytes, was_accepted };
         self.note(format_args!("sees {publication}, number {number}: {result:?}"));

@@ -56,7 +56,7 @@ impl Run<'_> {
         let Some(id) = self.awake(member) else { return };
         let node = &self.processes[id].node;
         let lease = "x".repeat(100 + member % 2 * 1_000);
-        let _ = node.set("time", &self.now().as_micros());
+        let _ = node.set("time", self.now().as_micros());
         let _ = node.set_with("lease", &lease, SetOptions::new().ttl(Duration::from_secs(3)));
     }
 }
@@ -77,11 +77,11 @@ fn operate(node: &Node, rng: &mut Rng) -> Operation {
     };
     match rng.u8(0..24) {
         0..7 => {
-            let _ = node.set(key, &rng.u8(0..4));
+            let _ = node.set(key, rng.u8(0..4));
             Operation::Set
         }
         7 => {
-            let _ = node.set_with(key, &rng.u8(0..4), SetOptions::new().unless_overloaded());
+            let _ = node.set_with(key, rng.u8(0..4), SetOptions::new().unless_overloaded());
             Operation::TrySet
         }
         8..10 => {
@@ -91,7 +91,7 @@ fn operate(node: &Node, rng: &mut Rng) -> Operation {
         }
         10..14 => {
             let ttl = log_uniform(rng, Duration::from_millis(50), Duration::from_secs(50));
-            let _ = node.set_with(key, &rng.u16(..), SetOptions::new().ttl(ttl));
+            let _ = node.set_with(key, rng.u16(..), SetOptions::new().ttl(ttl));
             Operation::SetWithTtl
         }
         14..17 => {
@@ -111,7 +111,7 @@ fn operate(node: &Node, rng: &mut Rng) -> Operation {
             Operation::SetMany
         }
         _ => {
-            let mut failed = node.members(&MemberFilter::all().without_self());
+            let mut failed = node.members(MemberFilter::all().without_self());
             failed.retain(|info| info.state == MemberState::Failed);
             let Some(info) = rng.choice(failed) else { return Operation::Members };
             let _ = node.forget(info.peer);

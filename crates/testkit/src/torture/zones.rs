@@ -82,8 +82,8 @@ impl Run<'_> {
     pub(super) fn check_spread_owners(&mut self, id: usize) {
         self.count(Operation::SpreadOwners);
         let node = &self.processes[id].node;
-        let all = node.owners("any key", usize::MAX, &MemberFilter::alive());
-        let spread = node.spread_owners("any key", 3, &MemberFilter::alive());
+        let all = node.owners("any key", usize::MAX, MemberFilter::alive());
+        let spread = node.spread_owners("any key", 3, MemberFilter::alive());
         let is_spread = spread.len() == all.len().min(3)
             && spread.first() == all.first()
             && count_zones(node, &spread) == count_zones(node, &all).min(3);

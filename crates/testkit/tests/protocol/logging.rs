@@ -1,7 +1,7 @@
 //! A node explains its decisions, and says nothing while there are none.
 
+use grapevine_cluster::Node;
 use grapevine_cluster::sim::{DiskFaults, Faults, Link, Sim};
-use grapevine_cluster::{Node, SharedKeys, Topic};
 use grapevine_testkit::nodes::{addr, at, cluster, member};
 use grapevine_testkit::{ms, secs, unchecked_sim};
 
@@ -95,7 +95,7 @@ fn value_that_is_too_large_for_a_reader_is_named() {
     limits.value_bytes = 2_000;
     let _reader = sim.start(member("m2", 2).limits(limits)).unwrap();
     sim.run_for(secs(5));
-    nodes[1].set("report", &"x".repeat(5_000)).unwrap();
+    nodes[1].set("report", "x".repeat(5_000)).unwrap();
     sim.run_for(secs(5));
     assert_says(&sim, &["WARN", "\"report\" of m1", "5003 bytes"]);
 }
@@ -144,11 +144,11 @@ fn slow_link_shows_in_the_path_and_the_link() {
     let (sim, nodes) = recorded_cluster(2);
     sim.set_links(addr(0).into(), Link::UNLIMITED.with_bytes_per_second(32_000), Link::UNLIMITED);
     for key in 0..1_000 {
-        nodes[0].set(&key.to_string(), &"x".repeat(200)).unwrap();
+        nodes[0].set(&key.to_string(), "x".repeat(200)).unwrap();
         sim.run_for(ms(5));
     }
     sim.run_for(secs(30));
-    nodes[0].set("last", &1).unwrap();
+    nodes[0].set("last", 1).unwrap();
     for text in ["is congested", "is clear again", "is lazy", "is eager again"] {
         assert_says(&sim, &["DEBUG", text, "RTT"]);
     }
@@ -157,7 +157,7 @@ fn slow_link_shows_in_the_path_and_the_link() {
 #[test]
 fn transfer_says_when_it_times_out_moves_and_gives_up() {
     let (sim, nodes) = recorded_cluster(3);
-    nodes[0].set("large", &"x".repeat(30_000)).unwrap();
+    nodes[0].set("large", "x".repeat(30_000)).unwrap();
     nodes[0].stop();
     sim.run_for(secs(60));
     assert_says(&sim, &["request to m0", "timed out", "nothing has come back"]);
@@ -241,12 +241,12 @@ fn logging_changes_nothing() {
 fn limits_that_refuse_writes_are_logged_sparingly() {
     let (sim, nodes) = recorded_cluster(1);
     let large = "secret".repeat(20_000);
-    nodes[0].set(&"k".repeat(300), &1).unwrap_err();
+    nodes[0].set(&"k".repeat(300), 1).unwrap_err();
     assert_eq!(count(&sim, &["refused"]), 0);
     for _ in 0..10 {
         nodes[0].set("own", &large).unwrap_err();
-        SharedKeys::new(&nodes[0]).unwrap().set("flag", &large).unwrap_err();
-        Topic::new(&nodes[0], "news").unwrap().publish(&large).unwrap_err();
+        nodes[0].shared().set("flag", &large).unwrap_err();
+        nodes[0].topic("news").unwrap().publish(&large).unwrap_err();
     }
     for target in ["own", "flag", "news"] {
         assert_eq!(count(&sim, &["WARN", target, "limits.value_bytes"]), 1);
@@ -259,20 +259,20 @@ fn lost_conflict_is_logged_but_no_overwrite() {
     for ahead_ms in [0, 120_000] {
         let (sim, nodes) = recorded_cluster(2);
         let rival = sim.start_with_clock(member("rival", 2), ahead_ms).unwrap();
-        let [loser, winner] = [&nodes[1], &rival].map(|node| SharedKeys::new(node).unwrap());
-        loser.set("earlier", &1).unwrap();
+        let [loser, winner] = [&nodes[1], &rival].map(|node| node.shared());
+        loser.set("earlier", 1).unwrap();
         sim.run_for(secs(10));
         sim.isolate(nodes[1].addr());
         sim.run_for(secs(3));
-        loser.set("flag", &1).unwrap();
-        loser.set("later", &1).unwrap();
+        loser.set("flag", 1).unwrap();
+        loser.set("later", 1).unwrap();
         sim.run_for(secs(10));
-        winner.set("earlier", &2).unwrap();
-        winner.set("flag", &2).unwrap();
+        winner.set("earlier", 2).unwrap();
+        winner.set("flag", 2).unwrap();
         sim.run_for(secs(1));
         sim.heal();
         sim.run_for(secs(20));
-        winner.set("later", &2).unwrap();
+        winner.set("later", 2).unwrap();
         sim.run_for(secs(1));
         assert_says(&sim, &["DEBUG", "flag", "lost a conflict: rival"]);
         assert_eq!(count(&sim, &["lost a conflict"]), 1);
@@ -283,11 +283,11 @@ fn lost_conflict_is_logged_but_no_overwrite() {
 #[test]
 fn timeouts_and_lost_messages_name_the_peer() {
     let (sim, nodes) = recorded_cluster(2);
-    let topics = [0, 1].map(|index| Topic::new(&nodes[index], "news").unwrap());
-    topics[1].publish(&1).unwrap();
+    let topics = [0, 1].map(|index| nodes[index].topic("news").unwrap());
+    topics[1].publish(1).unwrap();
     sim.run_for(secs(1));
     nodes[1].stop();
-    let write = SharedKeys::new(&nodes[0]).unwrap().set("flag", &1).unwrap();
+    let write = nodes[0].shared().set("flag", 1).unwrap();
     write.wait_replicated(secs(1)).unwrap_err();
     nodes[0].ping("m1", secs(1)).unwrap_err();
     sim.start(member("m1", 1)).unwrap().wait_until(secs(20), |_| false);
@@ -316,9 +316,9 @@ fn recorded_cluster(size: u8) -> (Sim, Vec<Node>) {
 /// Writes a large key, a shared key and a message, ten times a second.
 fn write_everything(sim: &Sim, node: &Node, rounds: usize) {
     for round in 0..rounds {
-        node.set(&format!("key/{round}"), &"secret".repeat(1_000)).unwrap();
-        SharedKeys::new(node).unwrap().set("token", "secret").unwrap();
-        Topic::new(node, "news").unwrap().publish("secret").unwrap();
+        node.set(&format!("key/{round}"), "secret".repeat(1_000)).unwrap();
+        node.shared().set("token", "secret").unwrap();
+        node.topic("news").unwrap().publish("secret").unwrap();
         sim.run_for(ms(100));
     }
 }

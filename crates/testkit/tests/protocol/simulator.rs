@@ -80,7 +80,7 @@ fn second_thread_fails_the_test_with_advice() {
         |_, watch| assert!(watch.readable().is_empty()),
         |_, watch| drop(watch.recv_timeout(secs(1))),
         |_, watch| drop(watch.try_recv()),
-        |node, _| drop(node.set("key", &1)),
+        |node, _| drop(node.set("key", 1)),
         |node, _| drop(node.find("")),
     ];
     for use_it in uses {

@@ -107,7 +107,7 @@ impl Cluster for GrapevineCluster {
     }
 
     fn sees_all(&self, node: usize) -> bool {
-        self.nodes[node].node.members(&MemberFilter::alive()).len() == self.nodes.len()
+        self.nodes[node].node.members(MemberFilter::alive()).len() == self.nodes.len()
     }
 
     fn anyone_lists(&self, run: &PeerAddr) -> bool {
@@ -121,7 +121,7 @@ impl Cluster for GrapevineCluster {
     }
 
     fn read(&self, node: usize, owner: usize, key: &str) -> Option<String> {
-        self.nodes[node].node.get(self.nodes[owner].node.addr(), key)?.decode().ok()
+        self.nodes[node].node.get(self.nodes[owner].node.addr(), key).ok()?
     }
 
     fn set(&mut self, node: usize, key: &str, value: &str) -> Outcome<()> {

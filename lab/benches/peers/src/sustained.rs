@@ -18,13 +18,13 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 /// write is skipped and no backlog can build up.
 pub fn shared_keys(settings: &Settings) -> Outcome<Value> {
     let nodes = start(settings)?;
-    let tables = nodes.iter().map(SharedKeys::new).collect::<Result<Vec<_>, _>>()?;
+    let tables: Vec<SharedKeys> = nodes.iter().map(Node::shared).collect();
     let mut keys: VecDeque<String> = (0..settings.keys).map(|key| format!("key-{key}")).collect();
     measure(settings, || {
         keys.rotate_left(1);
-        let previous = tables[0].get(&keys[0]);
+        let previous = tables[0].value(&keys[0]);
         let deadline = Instant::now() + TIMEOUT;
-        while tables.iter().any(|table| table.get(&keys[0]) != previous) {
+        while tables.iter().any(|table| table.value(&keys[0]) != previous) {
             if Instant::now() > deadline {
                 return Err("a write has not arrived".into());
             }
@@ -38,8 +38,7 @@ pub fn shared_keys(settings: &Settings) -> Outcome<Value> {
 /// One node publishes as fast as it may, and every node must receive every message.
 pub fn topic(settings: &Settings) -> Outcome<Value> {
     let nodes = start(settings)?;
-    let topics =
-        nodes.iter().map(|node| Topic::new(node, "news")).collect::<Result<Vec<_>, _>>()?;
+    let topics = nodes.iter().map(|node| node.topic("news")).collect::<Result<Vec<_>, _>>()?;
     let subscriptions: Vec<_> = topics.iter().map(Topic::subscribe).collect();
     let receive = || {
         let deliveries =

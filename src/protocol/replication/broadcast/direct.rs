@@ -266,7 +266,7 @@ fn is_slow(cx: &Context, peer: PeerAddr) -> bool {
 
 /// A peer on the same host may be busy, but it is never a detour.
 fn is_detour(cx: &Context, peer: PeerAddr) -> bool {
-    let ip = peer.socket_addr().ip();
-    let is_on_this_host = ip.is_loopback() || ip == cx.me().socket_addr().ip();
+    let ip = peer.ip();
+    let is_on_this_host = ip.is_loopback() || ip == cx.me().ip();
     !is_on_this_host && cx.path_state(peer).min_rtt() > DETOUR_RTT
 }

@@ -59,28 +59,28 @@ fn node_ends_once_if_several_threads_end_it() {
         let reader = spawn(move || until_the_end(&events));
         let (stopper, leaver, waiter, setter) =
             (node.clone(), node.clone(), node.clone(), node.clone());
-        let threads = [
-            spawn(move || {
-                stopper.stop();
-                assert_eq!(node_threads(), [""; 0], "`stop` waits for the threads");
-                assert!(matches!(stopper.ensure_running(), Err(Error::Stopped)));
-                assert!(matches!(stopper.set("late", &1), Err(Error::Stopped)));
-            }),
-            spawn(move || match leaver.leave(secs(1)) {
-                Ok(()) => assert_eq!(node_threads(), [""; 0]),
-                Err(other) => assert!(matches!(other, Error::Stopped)),
-            }),
-            spawn(move || {
-                assert!(
-                    !waiter
-                        .wait_until(Duration::MAX, |node| node.get(node.addr(), "never").is_some())
-                )
-            }),
-            spawn(move || match setter.set("key", &1) {
-                Ok(version) => assert_eq!(version, 2),
-                Err(other) => assert!(matches!(other, Error::Stopped)),
-            }),
-        ];
+        let threads =
+            [
+                spawn(move || {
+                    stopper.stop();
+                    assert_eq!(node_threads(), [""; 0], "`stop` waits for the threads");
+                    assert!(matches!(stopper.ensure_running(), Err(Error::Stopped)));
+                    assert!(matches!(stopper.set("late", &1), Err(Error::Stopped)));
+                }),
+                spawn(move || match leaver.leave(secs(1)) {
+                    Ok(()) => assert_eq!(node_threads(), [""; 0]),
+                    Err(other) => assert!(matches!(other, Error::Stopped)),
+                }),
+                spawn(move || {
+                    assert!(!waiter.wait_until(Duration::MAX, |node| {
+                        node.value(node.addr(), "never").is_some()
+                    }))
+                }),
+                spawn(move || match setter.set("key", &1) {
+                    Ok(version) => assert_eq!(version, 2),
+                    Err(other) => assert!(matches!(other, Error::Stopped)),
+                }),
+            ];
         drop(node);
         for thread in threads {
             thread.join().unwrap();

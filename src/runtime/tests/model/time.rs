@@ -22,7 +22,8 @@ fn waiting_ends_with_the_condition() {
         let waiters = [Duration::MAX, secs(600)].map(|timeout| {
             let waiter = node.clone();
             spawn(move || {
-                let seen = waiter.wait_until(timeout, |node| node.get(node.addr(), "a").is_some());
+                let seen =
+                    waiter.wait_until(timeout, |node| node.value(node.addr(), "a").is_some());
                 match pace {
                     Pace::Patient => {
                         assert!(seen && elapsed() == ms(500), "{seen} at {:?}", elapsed())
@@ -52,7 +53,7 @@ fn wait_ends_at_its_timeout() {
         assert!(!node.wait_until(ms(500), |_| false));
         assert_eq!(elapsed(), ms(500));
         setter.join().unwrap();
-        assert!(node.wait_until(Duration::ZERO, |node| node.get(node.addr(), "a").is_some()));
+        assert!(node.wait_until(Duration::ZERO, |node| node.value(node.addr(), "a").is_some()));
     });
 }
 
@@ -123,7 +124,7 @@ fn change_arrives_before_the_next_interval() {
             spawn(move || node.set(key, &1).unwrap())
         });
         let both =
-            |other: &Node| ["a", "b"].iter().all(|key| other.get(node.addr(), key).is_some());
+            |other: &Node| ["a", "b"].iter().all(|key| other.value(node.addr(), key).is_some());
         assert!(other.wait_until(secs(600), both));
         // The second change may wait for the next batch.
         assert!(elapsed() - began <= ms(200), "it took {:?}", elapsed() - began);

@@ -292,7 +292,7 @@ pub fn wait_joined(WaitJoined { timeout_ms }: WaitJoined) -> Outcome {
 }
 
 fn joined(node: &Node) -> Reply {
-    Reply::Joined { alive: node.members(&MemberFilter::alive()).len() }
+    Reply::Joined { alive: node.members(MemberFilter::alive()).len() }
 }
 
 pub fn ping(Ping { peer, timeout_ms }: Ping) -> Outcome {

@@ -144,7 +144,7 @@ impl Task {
     }
 
     pub fn publish(agent: &Agent, publish: Publish) -> Result<Task, ReplyError> {
-        let topic = Topic::new(&agent.node, &publish.topic)?;
+        let topic = agent.node.topic(&publish.topic)?;
         let value = value_from_json(publish.value.get())?;
         Ok(Task::new(Operation::Publish { topic, value }, publish.timeout_ms))
     }

@@ -106,7 +106,7 @@ impl OwnKeys {
     }
 
     pub fn has_ordinary_value(&self, key: &str) -> bool {
-        !self.is_announced(key) && self.node.get(self.node.addr(), key).is_some()
+        !self.is_announced(key) && self.node.value(self.node.addr(), key).is_some()
     }
 
     /// Makes an ordinary write to these keys, unless another client announces one of them. The

@@ -157,7 +157,7 @@ pub fn finds_offers(caller: &Service, pattern: &str, number: usize) {
             Instant::now() < deadline,
             "not {number} live providers of {pattern:?}: {:#?} {:#?}",
             caller.services(),
-            caller.node().members(&MemberFilter::all().without_self())
+            caller.node().members(MemberFilter::all().without_self())
         );
         thread::sleep(ms(2));
     }

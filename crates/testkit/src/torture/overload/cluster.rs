@@ -8,7 +8,7 @@ use fastrand::Rng;
 use grapevine_cluster::internals::{Draws, Purpose, Violation};
 use grapevine_cluster::sim::Sim;
 use grapevine_cluster::{
-    Delivery, Error, MemberFilter, MemberState, Node, SetOptions, SharedKeys, Subscription, Topic,
+    Delivery, Error, MemberFilter, MemberState, Node, SetOptions, Subscription, Topic,
 };
 
 use crate::checker::Rule;
@@ -151,8 +151,8 @@ impl<'a> Cluster<'a> {
         }
         let node = self.sim.start(builder);
         let node = node.map_err(|it| self.violation(Rule::JoinsEnd, member, it.to_string()))?;
-        SharedKeys::new(&node).expect("the node is running");
-        let topic = Topic::new(&node, "prices").expect("the node is running");
+        node.shared();
+        let topic = node.topic("prices").expect("the node is running");
         let started = Member {
             subscription: topic.subscribe(),
             topic,
@@ -280,13 +280,13 @@ impl<'a> Cluster<'a> {
     /// Checks that a member keeps seeing the publisher's lease, and reports nobody as failed.
     fn check_liveness(&mut self, member: usize) {
         let Some(reader) = self.members.get_mut(&member) else { return };
-        let has_lease = reader.node.get(address(self.publisher), LEASE).is_some();
+        let has_lease = reader.node.value(address(self.publisher), LEASE).is_some();
         let had_lease = std::mem::replace(&mut reader.has_seen_lease, has_lease);
         let failures = reader.node.stats().failures;
         let has_new_failure = std::mem::replace(&mut reader.failures, failures) < failures;
         let was_cut_off = self.has_outage && member == self.slowest;
         let lacks_only_slowest = || {
-            let members = reader.node.members(&MemberFilter::all());
+            let members = reader.node.members(MemberFilter::all());
             let mut failed = members.iter().filter(|it| it.state == MemberState::Failed);
             failed.all(|it| it.peer == address(self.slowest))
         };

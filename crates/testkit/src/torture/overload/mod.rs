@@ -9,7 +9,6 @@ mod cluster;
 
 use std::time::Duration;
 
-use grapevine_cluster::SharedKeys;
 use strum::VariantArray;
 
 use crate::checker::Rule;
@@ -164,7 +163,7 @@ impl Cluster<'_> {
             let key = format!("{prefix}{number}");
             let value = format!("{number:0size$}");
             let error = if overload == Overload::Import {
-                SharedKeys::new(&node).and_then(|shared| shared.set(&key, &value)).err()
+                node.shared().set(&key, &value).err()
             } else {
                 node.set(&key, &value).err()
             };

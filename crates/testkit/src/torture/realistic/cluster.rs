@@ -97,7 +97,7 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn shared(&self) -> SharedKeys {
-        SharedKeys::new(&self.node).expect("the node is running")
+        self.node.shared()
     }
 }
 
@@ -197,7 +197,7 @@ impl Cluster {
             None => (format!("job{id}"), self.new_address()),
         };
         self.note(format_args!("starts process {id}: {name} at {peer}"));
-        self.sim.set_hostname(ALL, self.hosts.iter().map(|host| host.address.socket_addr().ip()));
+        self.sim.set_hostname(ALL, self.hosts.iter().map(|host| host.address.ip()));
         let seed = match host.filter(|host| self.hosts[*host].is_follower) {
             Some(host) => self.hosts[(host + 1) % self.hosts.len()].address.to_string(),
             None => ALL.to_owned(),
@@ -349,7 +349,8 @@ impl Cluster {
         // Members that join together share the uplinks of those that have the table.
         let holders = self.select(|it| it.ready.is_some() || size(it) > 0).len();
         let copies = (self.processes.len() - holders).div_ceil(holders.max(1)).max(1);
-        let reports = self.select(|it| it.node.get(it.node.addr(), REPORT).is_some()).len().max(1);
+        let reports =
+            self.select(|it| it.node.value(it.node.addr(), REPORT).is_some()).len().max(1);
         // The latest one may still be on its way through the cluster.
         let reports = (reports + self.links.hops()) * REPORT_BYTES;
         self.links.time_for((table + reports) * copies)
@@ -358,7 +359,7 @@ impl Cluster {
     fn outsider(&self) -> Option<usize> {
         let knows_all = |it: &Process| {
             it.ready.is_some()
-                && it.node.members(&MemberFilter::alive()).len() == self.processes.len()
+                && it.node.members(MemberFilter::alive()).len() == self.processes.len()
         };
         self.select(|it| !knows_all(it)).first().copied()
     }

@@ -106,7 +106,7 @@ impl Cluster {
             Content::Value { bytes, ttl } => {
                 self.bytes_written += bytes;
                 let options = ttl.map_or(SetOptions::new(), |ttl| SetOptions::new().ttl(ttl));
-                shared.set_with(&name_of(key), &numbered(writes.len(), bytes), options)
+                shared.set_with(&name_of(key), numbered(writes.len(), bytes), options)
             }
             Content::Tombstone => shared.delete(&name_of(key)),
         };
@@ -154,7 +154,7 @@ impl Cluster {
     /// The index of the write that a process reads, for each key in the history.
     fn reads(&self, id: usize) -> Vec<Option<usize>> {
         let shared = self.processes[&id].shared();
-        self.history.0.keys().map(|key| number_of(&shared.get(&name_of(*key))?)).collect()
+        self.history.0.keys().map(|key| number_of(&shared.value(&name_of(*key))?)).collect()
     }
 }
 

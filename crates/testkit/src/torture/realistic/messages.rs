@@ -41,7 +41,7 @@ pub(super) struct Subscriber {
 
 impl Subscriber {
     pub(super) fn new(node: &Node) -> Subscriber {
-        let topic = Topic::new(node, "cache/flush").expect("the node is running");
+        let topic = node.topic("cache/flush").expect("the node is running");
         Subscriber {
             subscription: topic.subscribe(),
             topic,

@@ -1,7 +1,7 @@
 //! Maps and tables that have grown to their limits.
 
 use grapevine_cluster::sim::Sim;
-use grapevine_cluster::{Error, Limits, Node, Refusal, SetOptions, SharedKeys, Topic};
+use grapevine_cluster::{Error, Limits, Node, Refusal, SetOptions};
 use grapevine_testkit::nodes::{addr, at, round_trip, start_all};
 use grapevine_testkit::{checked_sim, ms, secs, unchecked_sim, with};
 
@@ -15,7 +15,7 @@ fn copies_accept_the_keys_of_a_publisher_with_many_tombstones() {
         let sim = &unchecked_sim(1);
         sim.set_faults(round_trip(ms(600)));
         let nodes = start_all(sim, 2, |number| at(number).seed(addr(0)).limits(limits));
-        let topic = Topic::new(&nodes[0], "events").unwrap();
+        let topic = nodes[0].topic("events").unwrap();
         for session in 0..3_000 {
             if session % 37 == 0 {
                 topic.publish("hello").unwrap();
@@ -38,7 +38,7 @@ fn full_table_of_leases_fits_on_every_member() {
     let mut was_full = false;
     for (lease, node) in nodes.iter().cycle().take(300).enumerate() {
         let options = SetOptions::new().ttl(secs(1));
-        let result = SharedKeys::new(node).unwrap().set_with(&lease.to_string(), &1, options);
+        let result = node.shared().set_with(&lease.to_string(), 1, options);
         was_full |= matches!(result, Err(Error::SharedKeysFull { .. }));
         sim.run_for(ms(10));
     }
@@ -58,12 +58,12 @@ fn skipped_entries_arrive_whenever_there_is_room_again() {
         for round in 0..4 {
             let key = format!("service/{round}");
             fill(&owner, 600);
-            owner.set(&key, &"x".repeat(700)).unwrap();
+            owner.set(&key, "x".repeat(700)).unwrap();
             keep_writing(sim, &owner, 3);
-            assert_eq!(reader.get(owner.addr(), &key), None);
+            assert_eq!(reader.value(owner.addr(), &key), None);
             fill(&owner, 1);
             keep_writing(sim, &owner, 3);
-            assert!(reader.get(owner.addr(), &key).is_some(), "round {round} with {limits:?}");
+            assert!(reader.value(owner.addr(), &key).is_some(), "round {round} with {limits:?}");
         }
     }
 }
@@ -91,13 +91,13 @@ fn owner_and_reader(sim: &Sim, limits_of_reader: Limits) -> [Node; 2] {
 /// Gives 40 keys a value of this length.
 fn fill(owner: &Node, len: usize) {
     for number in 0..40 {
-        owner.set(&format!("bulk/{number}"), &"x".repeat(len)).unwrap();
+        owner.set(&format!("bulk/{number}"), "x".repeat(len)).unwrap();
     }
 }
 
 fn keep_writing(sim: &Sim, owner: &Node, seconds: u32) {
     for step in 0..seconds * 25 {
-        owner.set("load", &step).unwrap();
+        owner.set("load", step).unwrap();
         sim.run_for(ms(40));
     }
 }

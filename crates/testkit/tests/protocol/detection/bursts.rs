@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use fastrand::Rng;
+use grapevine_cluster::Node;
 use grapevine_cluster::sim::{Link, Sim};
-use grapevine_cluster::{Node, SharedKeys};
 use grapevine_testkit::nodes::{addr, at, cluster, is_whole, live_peers, round_trip, start_all};
 use grapevine_testkit::{ms, secs, seeded_rng, sized, unchecked_sim};
 
@@ -62,7 +62,7 @@ fn write_burst(nodes: &[Node], rng: &mut Rng) {
     for writer in writers.iter().cycle().take(100_000 / value.len()) {
         let key = rng.u32(..).to_string();
         if is_shared {
-            SharedKeys::new(writer).unwrap().set(&key, &value).unwrap();
+            writer.shared().set(&key, &value).unwrap();
         } else {
             writer.set(&key, &value).unwrap();
         }
@@ -119,7 +119,7 @@ fn burst_between_a_slow_member_and_many_others_rarely_convicts_anyone() {
             sim.run_for(secs(25));
             for writer in &nodes[writers.clone()] {
                 for key in 0..keys {
-                    writer.set(&key.to_string(), &"x".repeat(200)).unwrap();
+                    writer.set(&key.to_string(), "x".repeat(200)).unwrap();
                 }
             }
             sim.run_for(secs(15));

@@ -33,7 +33,7 @@ fn crash_in_a_busy_distant_cluster_is_known_within_4_s() {
                 nodes.pop().unwrap().stop();
             }
             for node in &nodes {
-                node.set("load", &format!("{round:0200}")).unwrap();
+                node.set("load", format!("{round:0200}")).unwrap();
             }
             sim.run_for(ms(100));
         }

@@ -62,7 +62,7 @@ fn member_may_stall_for_longer_while_all_hosts_on_the_lan_are_busy() {
     let write_for = |tenths: u32| {
         for tenth in 0..tenths {
             for node in &nodes[1..] {
-                node.set("counter", &tenth).unwrap();
+                node.set("counter", tenth).unwrap();
             }
             sim.run_for(secs(0.1));
         }

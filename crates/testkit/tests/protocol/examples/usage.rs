@@ -8,8 +8,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use example::{TICK, Usage};
+use grapevine_cluster::Node;
 use grapevine_cluster::sim::Sim;
-use grapevine_cluster::{Node, SharedKeys};
 use grapevine_testkit::nodes::at;
 use grapevine_testkit::{ms, secs, seeded_rng, sized, unchecked_sim};
 
@@ -132,7 +132,7 @@ fn limit_holds_across_the_members_until_the_next_window() {
 #[test]
 fn keys_stay_bounded_as_members_and_clients_come_and_go() {
     each_cluster(u64::MAX, 10, |cluster| {
-        let keys = |it: &Cluster| SharedKeys::new(&it.members[0].0).unwrap().list("").len();
+        let keys = |it: &Cluster| it.members[0].0.shared().list("").len();
         for round in 0..10 {
             cluster.clients = round * 32..(round + 1) * 32;
             cluster.run_for(secs(10), 2);

@@ -29,7 +29,7 @@ fn cluster(sim: &Sim, prefix: &str, size: usize, with: impl Fn(Builder) -> Build
 #[track_caller]
 fn settle(sim: &Sim, nodes: &[Node]) {
     let knows_all =
-        |node: &Node| node.members(&MemberFilter::alive().without_self()).len() == nodes.len() - 1;
+        |node: &Node| node.members(MemberFilter::alive().without_self()).len() == nodes.len() - 1;
     assert!(
         sim.run_until(MINUTE, || nodes.iter().all(|it| knows_all(it) && it.health().is_ready()))
     );
@@ -51,25 +51,28 @@ fn member_that_returns_with_its_name_replaces_its_entry_and_keeps_its_keys() {
             let mut nodes = cluster(sim, "web", 6, |builder| builder);
             let owners = |node: &Node| -> Vec<_> {
                 let owner = |key: u8| {
-                    node.member(node.owners([key], 1, &MemberFilter::alive())[0]).unwrap().name
+                    node.member(node.owners([key], 1, MemberFilter::alive())[0]).unwrap().name
                 };
                 (0..100).map(owner).collect()
             };
             let (before, old) = (owners(&nodes[0]), nodes.pop().unwrap().addr());
             sim.run_for(pause);
-            let builder = Node::builder().name("web-5").initial("new", &1).seed(nodes[1].addr());
+            let builder = Node::builder().name("web-5").initial("new", 1).seed(nodes[1].addr());
             let new = sim.start(builder).unwrap();
             let events = new.subscribe(EventFilter::all());
-            assert!(nodes[0].wait_until(MINUTE, |node| node.get("web-5", "new").is_some()));
+            assert!(nodes[0].wait_until(MINUTE, |node| node.value("web-5", "new").is_some()));
             assert_eq!(owners(&nodes[0]), before);
             let distinct: BTreeSet<PeerAddr> =
-                nodes[0].owners("key", 10, &MemberFilter::alive()).into_iter().collect();
+                nodes[0].owners("key", 10, MemberFilter::alive()).into_iter().collect();
             assert!(distinct.len() == 6 && !distinct.contains(&old));
             sim.run_for(ms(10_000));
             nodes.push(new);
-            assert!(nodes.iter().all(
-                |node| node.members(&MemberFilter::all()).len() == 6 && owners(node) == before
-            ));
+            assert!(
+                nodes
+                    .iter()
+                    .all(|node| node.members(MemberFilter::all()).len() == 6
+                        && owners(node) == before)
+            );
             assert_eq!(count(&events, EventKind::NameConflict), 0);
         });
     }
@@ -115,7 +118,7 @@ fn owners_are_the_same_in_all_releases() {
         peers.iter().flat_map(|peer| nodes.iter().position(|node| node.addr() == *peer)).collect()
     };
     assert!(
-        nodes.iter().all(|node| numbers(node.owners("anna", 9, &MemberFilter::alive())) == ANNA)
+        nodes.iter().all(|node| numbers(node.owners("anna", 9, MemberFilter::alive())) == ANNA)
     );
     let [_, second, _, fourth, last] = ANNA;
     for (n, role) in [(second, "db"), (fourth, "db"), (last, "web")] {
@@ -123,11 +126,11 @@ fn owners_are_the_same_in_all_releases() {
     }
     sim.run_for(ms(1_000));
     assert_eq!(
-        numbers(nodes[0].owners("anna", 9, &MemberFilter::alive().with_text("role", "db"))),
+        numbers(nodes[0].owners("anna", 9, MemberFilter::alive().with_text("role", "db"))),
         [second, fourth]
     );
     assert_eq!(
-        numbers(nodes[0].owners("anna", 3, &MemberFilter::alive().with_key("role"))),
+        numbers(nodes[0].owners("anna", 3, MemberFilter::alive().with_key("role"))),
         [second, fourth, last]
     );
 }
@@ -142,7 +145,7 @@ fn join_returns_with_all_maps_while_members_write_and_fail() {
         sim.set_faults(network(0.05));
         let large = "x".repeat(20_000);
         let mut nodes = cluster(sim, "web", 12, |builder| builder.initial("large", &large));
-        (0..500).for_each(|n| _ = nodes[3].set(&format!("key/{n}"), &n).unwrap());
+        (0..500).for_each(|n| _ = nodes[3].set(&format!("key/{n}"), n).unwrap());
         sim.run_for(ms(5_000));
         let node = sim.start(Node::builder().seeds([nodes[0].addr(), nodes[11].addr()])).unwrap();
         let mut round = 0;
@@ -150,10 +153,10 @@ fn join_returns_with_all_maps_while_members_write_and_fail() {
             round += 1;
             assert!(round < 400 && node.health() == Health::Joining, "seed {seed}");
             nodes[1].set(&format!("new/{round}"), &large[..3_000]).unwrap();
-            nodes[2].set("large", &format!("{round}{large}")).unwrap();
+            nodes[2].set("large", format!("{round}{large}")).unwrap();
             nodes.truncate(if round == 5 { 11 } else { 12 });
         }
-        assert!(nodes.iter().all(|other| node.get(other.name(), "large").is_some()));
+        assert!(nodes.iter().all(|other| node.value(other.name(), "large").is_some()));
         assert_eq!(node.find("key/").len(), 500);
     }
 }
@@ -186,7 +189,7 @@ fn join_waits_for_entries_that_are_on_their_way() {
         (0..5_000).for_each(|n| _ = nodes[0].set(&format!("key/{n}"), &[n; 50][..]).unwrap());
         sim.run_for(ms(500));
         sim.heal();
-        assert!(nodes[1].wait_until(MINUTE, |node| node.get("web-0", "key/100").is_some()));
+        assert!(nodes[1].wait_until(MINUTE, |node| node.value("web-0", "key/100").is_some()));
         nodes[1].join([nodes[0].addr()], MINUTE).unwrap();
         assert_eq!(nodes[1].find("key/").len(), 5_000);
     }
@@ -223,7 +226,7 @@ fn newcomers_do_not_take_each_other_for_the_cluster() {
         assert!(new[0].wait_joined(ms(1_400)).is_err() && live_peers(&new[0]) == [new[1].addr()]);
         sim.heal();
         new[0].wait_joined(MINUTE).unwrap();
-        assert!(new[0].get(old.addr(), "role").is_some());
+        assert!(new[0].value(old.addr(), "role").is_some());
     });
 }
 
@@ -236,7 +239,7 @@ fn members_with_one_list_of_seeds_start_a_cluster() {
             let start = |ip| sim.start(Node::builder().bind(format!("{ip}:9000")).seeds(&all));
             let nodes: Vec<Node> = all[..running].iter().map(|ip| start(ip).unwrap()).collect();
             nodes.iter().for_each(|node| node.wait_joined(ms(6_000)).unwrap());
-            assert!(nodes.iter().all(|node| node.members(&MemberFilter::all()).len() == running));
+            assert!(nodes.iter().all(|node| node.members(MemberFilter::all()).len() == running));
         });
     }
 }
@@ -301,15 +304,15 @@ fn initial_keys_can_be_read_when_a_peer_is_alive() {
             let builder = builder.name(format!("web-{}", n % 10)).seed(nodes[0].addr());
             newcomers.drain(..usize::from(n >= 10));
             let large = format!("{n}{}", "x".repeat(5_000));
-            let builder = builder.initial("large", &large).initial("role", &n);
+            let builder = builder.initial("large", &large).initial("role", n);
             newcomers.push(sim.start(builder).unwrap());
             let generation = newcomers.last().unwrap().generation();
             let is_alive = |event: &Event| matches!(event, Event::PeerAlive { generation: its, .. } if *its == generation);
             let alive = std::iter::from_fn(|| events.recv_timeout(MINUTE).ok()).find(is_alive);
             let name = alive.unwrap().name().unwrap().clone();
             assert_eq!(name, &*format!("web-{}", n % 10));
-            assert_eq!(nodes[5].get(&name, "role"), Value::encode(&n).ok());
-            assert_eq!(nodes[5].get(&name, "large"), Value::encode(&large).ok());
+            assert_eq!(nodes[5].value(&name, "role"), Value::encode(&n).ok());
+            assert_eq!(nodes[5].value(&name, "large"), Value::encode(&large).ok());
         }
     });
 }
@@ -333,7 +336,7 @@ fn no_member_sees_a_part_of_an_update() {
                 .unwrap();
             sim.run_until(ms(60), || {
                 for node in &nodes {
-                    let read = ["a", "b", "c"].map(|key| node.get(owner.addr(), key));
+                    let read = ["a", "b", "c"].map(|key| node.value(owner.addr(), key));
                     let n = read[0].as_ref().map(|a| a.as_str().unwrap().parse().unwrap());
                     assert!(read == n.map_or([None, None, None], changes), "{n:?}");
                     seen.insert((node.addr(), n));
@@ -423,7 +426,7 @@ fn maps_of_crashed_members_wait_until_a_slow_join_is_over() {
         let keys = 200_000 / size;
         for node in &nodes {
             for key in 0..keys {
-                node.set(&format!("key/{key}"), &"x".repeat(size)).unwrap();
+                node.set(&format!("key/{key}"), "x".repeat(size)).unwrap();
             }
         }
         let node = slow_newcomer(sim, &nodes[0]);
@@ -443,7 +446,7 @@ fn join_waits_for_a_member_that_was_briefly_out_of_reach() {
         let sim = &unchecked_sim(seed);
         let nodes = cluster(sim, "web", 4, |builder| builder);
         for (number, node) in nodes.iter().cycle().take(16).enumerate() {
-            node.set(&format!("large/{number}"), &"x".repeat(50_000)).unwrap();
+            node.set(&format!("large/{number}"), "x".repeat(50_000)).unwrap();
         }
         let node = slow_newcomer(sim, &nodes[0]);
         sim.isolate(nodes[1].addr());

@@ -30,7 +30,7 @@ fn restarted_seed_is_ready_only_with_its_cluster() {
                 publish(sim, "first", [number]);
                 nodes[0] = sim.start(at(number).seed("first")).unwrap();
                 nodes[0].wait_joined(secs(8)).unwrap();
-                assert_eq!(nodes[0].members(&MemberFilter::alive()).len(), nodes.len());
+                assert_eq!(nodes[0].members(MemberFilter::alive()).len(), nodes.len());
             });
         }
     }
@@ -321,7 +321,7 @@ fn remembered_peers_stand_in_for_a_seed_that_is_gone() {
         nodes[0].stop();
         nodes[0] = sim.start(node(1)).unwrap();
         nodes[0].wait_joined(secs(10)).unwrap();
-        assert_eq!(nodes[0].members(&MemberFilter::alive().without_self()).len(), 2);
+        assert_eq!(nodes[0].members(MemberFilter::alive().without_self()).len(), 2);
     });
 }
 
@@ -372,7 +372,7 @@ fn join_after_a_partition_returns_with_entries_and_large_values() {
             sim.isolate(nodes[1].addr());
             sim.run_for(secs(20));
             for n in 0..20 {
-                nodes[0].set(&format!("large/{n}"), &"x".repeat(30_000)).unwrap();
+                nodes[0].set(&format!("large/{n}"), "x".repeat(30_000)).unwrap();
             }
             sim.heal();
             sim.set_faults(round_trip(ms(80)).with_loss(loss));
@@ -386,7 +386,7 @@ fn join_after_a_partition_returns_with_entries_and_large_values() {
 fn node_that_cannot_hold_the_state_is_not_ready() {
     let sim = checked_sim(1);
     let nodes = cluster(&sim, 2);
-    nodes[1].set("large", &"x".repeat(500)).unwrap();
+    nodes[1].set("large", "x".repeat(500)).unwrap();
     let mut limits = Limits::default();
     limits.value_bytes = 100;
     let small = sim.start(member("small", 5).limits(limits)).unwrap();
@@ -425,7 +425,7 @@ fn key_step_is_refused_while_someone_is_joining() {
     sim.set_faults(round_trip(ms(80)));
     let mut late = at(5).seed(addr(0)).keyring(keyring(&[1]));
     for n in 0..20 {
-        late = late.initial(format!("large/{n}"), &"x".repeat(60_000));
+        late = late.initial(format!("large/{n}"), "x".repeat(60_000));
     }
     let late = sim.start(late).unwrap();
     late.wait_joined(MINUTE).unwrap();

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use grapevine_cluster::sim::{DnsFaults, Sim};
-use grapevine_cluster::{Builder, Node, SharedKeys};
+use grapevine_cluster::{Builder, Node};
 use grapevine_testkit::nodes::{MINUTE, addr, at, each_seed, is_whole, live_peers, start_all};
 use grapevine_testkit::{checked_sim, ms, secs};
 
@@ -69,14 +69,14 @@ fn cluster_outlives_all_of_its_first_hosts() {
     each_seed(|sim| {
         let inventory = Inventory::of(&[0, 1, 2]);
         let mut nodes = start_all(sim, 3, |number| inventory.node(number));
-        SharedKeys::new(&nodes[0]).unwrap().set("mode", "live").unwrap();
+        nodes[0].shared().set("mode", "live").unwrap();
         for new in 3..6 {
             sim.run_for(secs(5));
             nodes.remove(0).stop();
             inventory.list(&[new - 2, new - 1, new]);
             nodes.push(sim.start(inventory.node(new)).unwrap());
             nodes[2].wait_joined(secs(10)).unwrap();
-            assert!(SharedKeys::new(&nodes[2]).unwrap().get("mode").is_some());
+            assert!(nodes[2].shared().value("mode").is_some());
         }
     });
 }
@@ -87,13 +87,13 @@ fn only_seed_is_found_even_if_it_starts_as_soon_as_it_is_listed() {
         let sim = &checked_sim(delay);
         let inventory = Inventory::of(&[0]);
         let nodes = start_all(sim, 2, |number| inventory.node(number));
-        SharedKeys::new(&nodes[1]).unwrap().set("mode", "live").unwrap();
+        nodes[1].shared().set("mode", "live").unwrap();
         nodes[0].stop();
         sim.run_for(secs(30 + delay));
         inventory.list(&[2]);
         let seed = sim.start(inventory.node(2)).unwrap();
         seed.wait_joined(secs(20)).unwrap();
-        assert!(SharedKeys::new(&seed).unwrap().get("mode").is_some(), "after {delay} s");
+        assert!(seed.shared().value("mode").is_some(), "after {delay} s");
     }
 }
 
@@ -128,7 +128,7 @@ fn only_seed_is_found_despite_a_slow_lookup() {
             let sim = &checked_sim(phase);
             let inventory = Inventory::of(&[0]);
             let nodes = start_all(sim, 2, |number| inventory.node(number).interval(interval));
-            SharedKeys::new(&nodes[1]).unwrap().set("mode", "live").unwrap();
+            nodes[1].shared().set("mode", "live").unwrap();
             sim.set_dns_faults(DnsFaults::NONE.with_delay(secs(3)));
             nodes[0].stop();
             sim.run_for(ms(700 * phase));
@@ -137,7 +137,7 @@ fn only_seed_is_found_despite_a_slow_lookup() {
             sim.run_for(ms(2_999));
             inventory.list(&[2]);
             seed.wait_joined(secs(20)).unwrap();
-            assert!(SharedKeys::new(&seed).unwrap().get("mode").is_some(), "{interval:?} {phase}");
+            assert!(seed.shared().value("mode").is_some(), "{interval:?} {phase}");
         }
     }
 }
@@ -148,7 +148,7 @@ fn only_seed_is_found_although_its_own_lookup_is_quicker() {
         let sim = &checked_sim(phase);
         let inventory = Inventory::of(&[0]);
         let nodes = start_all(sim, 2, |number| inventory.node(number));
-        SharedKeys::new(&nodes[1]).unwrap().set("mode", "live").unwrap();
+        nodes[1].shared().set("mode", "live").unwrap();
         let slow = DnsFaults::NONE.with_delay(secs(3));
         sim.set_dns_faults(slow.clone());
         nodes[0].stop();
@@ -163,7 +163,7 @@ fn only_seed_is_found_although_its_own_lookup_is_quicker() {
         sim.run_for(ms(2_998));
         inventory.list(&[2]);
         seed.wait_joined(secs(20)).unwrap();
-        assert!(SharedKeys::new(&seed).unwrap().get("mode").is_some(), "{phase}");
+        assert!(seed.shared().value("mode").is_some(), "{phase}");
     }
 }
 

@@ -10,10 +10,10 @@ use grapevine_testkit::{checked_sim, ms, secs};
 /// The waiting changes, as `added NAME ADDRESS` and so on.
 fn changes(watch: &Watch) -> Vec<String> {
     let describe = |change: Change| match change {
-        Change::Added(entry) => format!("added {} {}", entry.name, entry.peer.socket_addr().ip()),
+        Change::Added(entry) => format!("added {} {}", entry.name, entry.peer.ip()),
         Change::Updated(entry) => format!("updated {}", entry.name),
         Change::Removed(entry) => {
-            format!("removed {} {}", entry.name, entry.peer.socket_addr().ip())
+            format!("removed {} {}", entry.name, entry.peer.ip())
         }
     };
     std::iter::from_fn(|| watch.try_recv().ok()).map(describe).collect()
@@ -104,9 +104,7 @@ fn name_that_moves_is_reported_gone_before_it_is_reported_alive_again() {
                 );
                 assert_eq!(changes(&watch), ["removed m1 10.0.0.2", "added m1 10.0.0.10"]);
                 assert!(
-                    nodes
-                        .iter()
-                        .all(|node| node.members(&MemberFilter::all()).len() == nodes.len())
+                    nodes.iter().all(|node| node.members(MemberFilter::all()).len() == nodes.len())
                 );
             });
         }
@@ -118,14 +116,14 @@ fn member_that_restarts_at_once_keeps_its_entries_and_shards() {
     each_seed(|sim| {
         sim.set_faults(round_trip(ms(40)));
         let mut nodes = cluster(sim, 3);
-        nodes[2].set("role/extra", &1).unwrap();
+        nodes[2].set("role/extra", 1).unwrap();
         sim.run_for(secs(1));
         let watch = watch(&nodes[0]);
-        let owners = nodes[0].owners("key", 3, &MemberFilter::alive());
+        let owners = nodes[0].owners("key", 3, MemberFilter::alive());
         nodes[2].stop();
-        nodes[2] = sim.start(member("m2", 2).initial("large", &"x".repeat(50_000))).unwrap();
+        nodes[2] = sim.start(member("m2", 2).initial("large", "x".repeat(50_000))).unwrap();
         let has_gap = || {
-            nodes[0].owners("key", 3, &MemberFilter::alive()) != owners
+            nodes[0].owners("key", 3, MemberFilter::alive()) != owners
                 || nodes[0].find("role").len() < 3
         };
         assert!(!sim.run_until(secs(10), has_gap));
@@ -140,19 +138,18 @@ fn clone_takes_nothing_from_the_original_until_that_is_gone() {
         let mut nodes = cluster(sim, 3);
         let events = nodes[0].subscribe(EventFilter::all());
         let watch = watch(&nodes[0]);
-        let owners = nodes[0].owners("key", 9, &MemberFilter::alive());
+        let owners = nodes[0].owners("key", 9, MemberFilter::alive());
         nodes.push(sim.start(member("m1", 9)).unwrap());
         assert!(
-            !sim.run_until(secs(20), || nodes[0].owners("key", 9, &MemberFilter::alive())
-                != owners)
+            !sim.run_until(secs(20), || nodes[0].owners("key", 9, MemberFilter::alive()) != owners)
         );
         for node in &nodes {
-            assert_eq!(node.owners("key", 9, &MemberFilter::alive()), owners);
+            assert_eq!(node.owners("key", 9, MemberFilter::alive()), owners);
             assert_eq!(node.member("m1").unwrap().peer, nodes[1].addr());
             let clone = node.member(nodes[3].addr()).unwrap();
             assert!(clone.duplicate && clone.state == MemberState::Alive);
-            assert_eq!(node.members(&MemberFilter::alive()).len(), 3);
-            assert_eq!(node.members(&MemberFilter::in_state(MemberState::Alive)).len(), 4);
+            assert_eq!(node.members(MemberFilter::alive()).len(), 3);
+            assert_eq!(node.members(MemberFilter::in_state(MemberState::Alive)).len(), 4);
         }
         assert!(story(&events).is_empty() && changes(&watch).is_empty());
         assert_eq!([1, 3, 0].map(|index| nodes[index].stats().name_conflicts), [1, 1, 0]);
@@ -169,7 +166,7 @@ fn node_that_meets_a_clone_and_its_original_together_picks_the_original() {
     each_seed(|sim| {
         let nodes = cluster(sim, 3);
         // The map of the original takes longer to arrive.
-        nodes[1].set("large", &"x".repeat(30_000)).unwrap();
+        nodes[1].set("large", "x".repeat(30_000)).unwrap();
         let _clone = sim.start(member("m1", 9)).unwrap();
         let late = sim.start(at(5)).unwrap();
         sim.run_for(secs(20));

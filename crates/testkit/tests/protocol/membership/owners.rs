@@ -35,16 +35,16 @@ fn spread_owners_are_in_as_many_zones_as_possible() {
         let nodes = in_zones(&sim, zones);
         let node = &nodes[0];
         assert!(
-            keys().any(|key| zones_of(node, &node.owners(key, 3, &MemberFilter::alive())) == 1),
+            keys().any(|key| zones_of(node, &node.owners(key, 3, MemberFilter::alive())) == 1),
             "{zones}"
         );
         for key in keys() {
-            let spread = node.spread_owners(&key, 3, &MemberFilter::alive());
+            let spread = node.spread_owners(&key, 3, MemberFilter::alive());
             assert_eq!(spread.len(), 3);
             assert_eq!(zones_of(node, &spread), expected, "{zones}");
-            assert_eq!(spread[..1], node.owners(&key, 1, &MemberFilter::alive()));
-            assert_eq!(spread, nodes[4].spread_owners(&key, 3, &MemberFilter::alive()));
-            assert_eq!(spread, node.spread_owners(&key, usize::MAX, &MemberFilter::alive())[..3]);
+            assert_eq!(spread[..1], node.owners(&key, 1, MemberFilter::alive()));
+            assert_eq!(spread, nodes[4].spread_owners(&key, 3, MemberFilter::alive()));
+            assert_eq!(spread, node.spread_owners(&key, usize::MAX, MemberFilter::alive())[..3]);
         }
     }
 }
@@ -52,8 +52,8 @@ fn spread_owners_are_in_as_many_zones_as_possible() {
 #[test]
 fn spread_owners_are_the_usual_ones_without_zones() {
     let nodes = in_zones(&checked_sim(1), "-----");
-    assert!(keys().all(|key| nodes[0].spread_owners(&key, 9, &MemberFilter::alive())
-        == nodes[0].owners(&key, 9, &MemberFilter::alive())));
+    assert!(keys().all(|key| nodes[0].spread_owners(&key, 9, MemberFilter::alive())
+        == nodes[0].owners(&key, 9, MemberFilter::alive())));
 }
 
 #[test]
@@ -61,16 +61,16 @@ fn member_that_restarts_in_another_zone_is_listed_there() {
     let sim = checked_sim(1);
     let nodes = in_zones(&sim, "aaaaab");
     nodes[1].stop();
-    let moved = sim.start(member("m1", 1).zone("c").initial("cache", &true)).unwrap();
+    let moved = sim.start(member("m1", 1).zone("c").initial("cache", true)).unwrap();
     sim.run_for(secs(5));
     assert_eq!(nodes[0].member("m1").unwrap().zone.as_deref(), Some("c"));
     assert!(
         keys().all(|key| nodes[0]
-            .spread_owners(key, 3, &MemberFilter::alive())
+            .spread_owners(key, 3, MemberFilter::alive())
             .contains(&moved.addr()))
     );
     assert_eq!(
-        nodes[0].spread_owners("key", 3, &MemberFilter::alive().with_key("cache")),
+        nodes[0].spread_owners("key", 3, MemberFilter::alive().with_key("cache")),
         [moved.addr()]
     );
 }

@@ -93,11 +93,11 @@ fn no_older_update_follows_a_replay_of_the_state() {
     let sim = checked_sim(1);
     let reader = sim.start(at(0)).unwrap();
     let events = reader.subscribe(EventFilter::all().with_current_state());
-    let owner = sim.start(at(1).seed(addr(0)).initial("k", &0)).unwrap();
+    let owner = sim.start(at(1).seed(addr(0)).initial("k", 0)).unwrap();
     sim.run_for(secs(10));
     let read_after_writing = |values: [u8; 3]| -> Vec<u8> {
         for value in values {
-            owner.set("k", &value).unwrap();
+            owner.set("k", value).unwrap();
             sim.run_for(secs(1));
         }
         let value_of = |event| match event {
@@ -128,12 +128,12 @@ fn slow_reader_keeps_a_recreated_key_while_its_owner_restarts() {
     let sim = checked_sim(1);
     let reader = sim.start(at(0)).unwrap();
     let events = reader.subscribe(EventFilter::all().with_current_state());
-    let start = || sim.start(at(1).name("owner").seed(addr(0)).initial("k", &0)).unwrap();
+    let start = || sim.start(at(1).name("owner").seed(addr(0)).initial("k", 0)).unwrap();
     let owner = start();
     sim.run_for(secs(10));
     owner.delete("k").unwrap();
     sim.run_for(secs(1));
-    owner.set("k", &1).unwrap();
+    owner.set("k", 1).unwrap();
     sim.run_for(secs(1));
     owner.stop();
     let generation = || reader.member(owner.addr()).unwrap().generation;

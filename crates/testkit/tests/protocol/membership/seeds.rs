@@ -281,7 +281,7 @@ fn join_merges_clusters_although_it_also_names_a_peer() {
     for (lookup, distance) in [(ms(5), ms(0)), (secs(2), ms(0)), (ms(5), ms(220))] {
         let sim = unchecked_sim(1);
         let ours = start_all(&sim, 3, |number| at(number).seed(addr(0)));
-        let _theirs = start_all(&sim, 3, |number| at(10 + number).seed(addr(10)).initial("k", &1));
+        let _theirs = start_all(&sim, 3, |number| at(10 + number).seed(addr(10)).initial("k", 1));
         let link = Link::UNLIMITED.with_delay(distance);
         sim.set_links(addr(10).into(), link, link);
         sim.set_hostname("theirs", [addr(10).ip()]);

@@ -15,7 +15,7 @@ fn quick() -> Builder {
 
 #[test]
 fn junk_is_counted_by_reason_and_changes_nothing() {
-    let node = quick().initial("mine", &1).start().unwrap();
+    let node = quick().initial("mine", 1).start().unwrap();
     let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
     let send = |bytes: &[u8]| {
         stranger.send_to(bytes, node.local_addr()).unwrap();
@@ -52,7 +52,7 @@ fn junk_is_counted_by_reason_and_changes_nothing() {
     }
     assert_eq!(node.stats().refused.total(), 8);
     assert_eq!(
-        (node.members(&MemberFilter::all().without_self()).len(), node.entries(node.addr()).len()),
+        (node.members(MemberFilter::all().without_self()).len(), node.entries(node.addr()).len()),
         (0, 1)
     );
     node.ensure_running().unwrap();
@@ -107,8 +107,8 @@ fn clusters_with_different_names_stay_apart_and_report_it_once() {
     }
     assert_eq!(
         (
-            ours.members(&MemberFilter::all().without_self()).len(),
-            theirs.members(&MemberFilter::all().without_self()).len()
+            ours.members(MemberFilter::all().without_self()).len(),
+            theirs.members(MemberFilter::all().without_self()).len()
         ),
         (0, 0)
     );

@@ -114,12 +114,7 @@ fn replay_to_any_node_changes_nothing() {
         // The same from other addresses.
         for (from, to, datagram) in some(&recording).step_by(3) {
             changes_nothing(&mut sim, nodes[0], *to, datagram);
-            changes_nothing(
-                &mut sim,
-                nodes[1],
-                ([192, 0, 2, 7], from.socket_addr().port()).into(),
-                datagram,
-            );
+            changes_nothing(&mut sim, nodes[1], ([192, 0, 2, 7], from.port()).into(), datagram);
         }
         let refused = sim.core(nodes[0]).unwrap().stats().refused;
         assert!(

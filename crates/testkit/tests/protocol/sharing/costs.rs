@@ -11,9 +11,9 @@ use super::*;
 fn messages_expire_together_instead_of_each_waking_every_member() {
     let sim = &unchecked_sim(1);
     let members = cluster(sim, 3);
-    let topic = Topic::new(&members[0].node, "news").unwrap();
+    let topic = members[0].node.topic("news").unwrap();
     for number in 0..200 {
-        topic.publish(&number).unwrap();
+        topic.publish(number).unwrap();
         sim.run_for(ms(10));
     }
     sim.run_for(secs(52));
@@ -29,10 +29,10 @@ fn messages_expire_together_instead_of_each_waking_every_member() {
 fn message_takes_few_allocations() {
     let sim = &unchecked_sim(1);
     let members = cluster(sim, 3);
-    let topic = Topic::new(&members[0].node, "news").unwrap();
+    let topic = members[0].node.topic("news").unwrap();
     let allocations = allocation_counter::measure(|| {
         for _ in 0..200 {
-            topic.publish(&"x".repeat(100)).unwrap();
+            topic.publish("x".repeat(100)).unwrap();
             sim.run_for(ms(5));
         }
     });
@@ -66,7 +66,7 @@ fn change_of_a_shared_key_among_100_members_costs_at_most_200_kb() {
     sim.run_for(TIMEOUT);
     let idle = traffic(sim, &nodes, || {});
     let plain = traffic(sim, &nodes, || {
-        nodes[50].set("plain", &"x".repeat(100)).unwrap();
+        nodes[50].set("plain", "x".repeat(100)).unwrap();
     });
     println!("plain key: {} kB", (plain - idle) / 1_000);
 
@@ -231,10 +231,10 @@ fn node_that_uses_neither_shared_keys_nor_topics_writes_nothing() {
     let nodes = start_all(sim, 6, builder);
     let initial_version = version(&nodes[5]);
     let users = [Member::new(nodes[0].clone()), Member::new(nodes[1].clone())];
-    let subscription = Topic::new(&nodes[2], "topic").unwrap().subscribe();
+    let subscription = nodes[2].topic("topic").unwrap().subscribe();
     for number in 0..20 {
         users[0].shared.set(&format!("key/{number}"), "value").unwrap();
-        Topic::new(&nodes[0], "topic").unwrap().publish("message").unwrap();
+        nodes[0].topic("topic").unwrap().publish("message").unwrap();
     }
     sim.run_for(secs(10));
     nodes[0].stop();
@@ -286,7 +286,7 @@ fn long_form_of_memory_at_100_messages_a_second_for_an_hour() {
 fn message_arrives_as_fast_as_a_set_among_100_members() {
     let sim = &unchecked_sim(1);
     let nodes = start_all(sim, 100, builder);
-    let topics: Vec<Topic> = nodes.iter().map(|it| Topic::new(it, "topic").unwrap()).collect();
+    let topics: Vec<Topic> = nodes.iter().map(|it| it.topic("topic").unwrap()).collect();
     let subscriptions: Vec<_> = topics.iter().map(Topic::subscribe).collect();
     let mut sets = Duration::ZERO;
     let mut messages = Duration::ZERO;
@@ -297,7 +297,7 @@ fn message_arrives_as_fast_as_a_set_among_100_members() {
         nodes[writer].set("key", value.clone()).unwrap();
         for node in &nodes {
             let has_value =
-                |node: &Node| node.get(nodes[writer].addr(), "key") == Some(value.clone());
+                |node: &Node| node.value(nodes[writer].addr(), "key") == Some(value.clone());
             assert!(node.wait_until(TIMEOUT, has_value));
         }
         sets += sim.elapsed() - start;
@@ -341,12 +341,12 @@ fn count_messages(subscription: &Subscription<Delivery>) -> usize {
 fn publish_steadily(half: Duration) {
     let sim = &unchecked_sim(1);
     let nodes = start_all(sim, 3, |number| at(number).seed(addr(0)));
-    let topic = Topic::new(&nodes[0], "topic").unwrap();
-    let subscription = Topic::new(&nodes[1], "topic").unwrap().subscribe();
+    let topic = nodes[0].topic("topic").unwrap();
+    let subscription = nodes[1].topic("topic").unwrap().subscribe();
     let mut received = 0;
     assert_memory_is_flat(half, || {
         for _ in 0..100 {
-            topic.publish(&"x".repeat(100)).unwrap();
+            topic.publish("x".repeat(100)).unwrap();
             sim.run_for(ms(10));
         }
         received += count_messages(&subscription);

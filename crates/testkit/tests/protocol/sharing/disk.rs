@@ -126,7 +126,7 @@ fn loop_of_confirmed_writes_keeps_up_with_the_disk() {
     let members = cluster(sim, 3);
     let start = sim.elapsed();
     for number in 0..300 {
-        confirm(members[1].shared.set(&format!("key/{}", number % 100), &number));
+        confirm(members[1].shared.set(&format!("key/{}", number % 100), number));
     }
     assert!(sim.elapsed() - start < ms(1_500), "{:?}", sim.elapsed() - start);
 }
@@ -175,7 +175,7 @@ fn power_cut_during_a_save_loses_no_confirmed_write() {
         sim.set_disk_faults("0", DiskFaults::NONE.with_delay(ms(100)));
         for round in 0..20 {
             confirm(member.shared.set(&format!("confirmed/{round}"), "yes"));
-            member.shared.set("other", &round).unwrap().wait_replicated(ms(50)).unwrap_err();
+            member.shared.set("other", round).unwrap().wait_replicated(ms(50)).unwrap_err();
             sim.cut_power(&member.node);
             member = alone(sim);
             assert_eq!(member.shared.list("confirmed/").len(), round + 1);

@@ -1,7 +1,7 @@
 //! A leave without an explicit timeout lasts as long as peers are fetching the node's data.
 
 use grapevine_cluster::sim::{Faults, Link};
-use grapevine_cluster::{Delivery, Error, Topic};
+use grapevine_cluster::{Delivery, Error};
 use grapevine_testkit::{busy, ms, sized, unchecked_sim};
 
 use super::*;
@@ -50,11 +50,11 @@ fn large_values_of_the_own_map_cross_a_slow_link() {
     on_slow_links(|_, leaving, staying| {
         let keys = ["a", "b", "c", "d"];
         for key in keys {
-            leaving.node.set(key, &key.repeat(60_000)).unwrap();
+            leaving.node.set(key, key.repeat(60_000)).unwrap();
         }
         leaving.node.leave_patiently(PATIENCE).unwrap();
         for key in keys {
-            assert!(staying.node.get(leaving.node.addr(), key).is_some(), "{key}");
+            assert!(staying.node.value(leaving.node.addr(), key).is_some(), "{key}");
         }
     });
 }
@@ -63,10 +63,10 @@ fn large_values_of_the_own_map_cross_a_slow_link() {
 fn recent_messages_cross_a_slow_link() {
     for (count, bytes) in [(200, 800), (8, 20_000)] {
         on_slow_links(|sim, leaving, staying| {
-            let events = Topic::new(&staying.node, "news").unwrap().subscribe();
-            let topic = Topic::new(&leaving.node, "news").unwrap();
+            let events = staying.node.topic("news").unwrap().subscribe();
+            let topic = leaving.node.topic("news").unwrap();
             for _ in 0..count {
-                topic.publish(&"x".repeat(bytes)).unwrap();
+                topic.publish("x".repeat(bytes)).unwrap();
             }
             leaving.node.leave_patiently(PATIENCE).unwrap();
             sim.run_for(secs(5));
@@ -103,7 +103,7 @@ fn leave_fails_if_its_time_runs_out_with_the_last_copy_of_a_peers_writes() {
         import(writer, KEYS, 1_000).wait_replicated(TIMEOUT).unwrap();
         // These ask for receipts while they still lack most of the table.
         for member in staying {
-            let _ = member.shared.set("other", &1).unwrap().wait_replicated(ms(1));
+            let _ = member.shared.set("other", 1).unwrap().wait_replicated(ms(1));
         }
         sim.run_for(ms(200));
         if seed % 2 == 0 {
@@ -133,7 +133,7 @@ fn dead_network_does_not_hold_up_a_leave() {
 #[test]
 fn write_that_was_handed_over_counts_as_replicated() {
     let members = cluster(&checked_sim(1), 2);
-    let write = members[1].shared.set("flag", &true).unwrap();
+    let write = members[1].shared.set("flag", true).unwrap();
     members[1].node.leave_patiently(PATIENCE).unwrap();
     write.wait_replicated(PATIENCE).unwrap();
 }
@@ -143,7 +143,7 @@ fn application_that_keeps_writing_does_not_hold_up_a_leave() {
     each_seed(|sim| {
         let members = cluster(sim, 3);
         let node = &members[1].node;
-        Topic::new(node, "news").unwrap().publish("goodbye").unwrap();
+        node.topic("news").unwrap().publish("goodbye").unwrap();
         let stop = busy::leave(sim, node, secs(60));
         assert_eq!(stop.problem(busy::STOP_WITHIN), None);
         stop.result.unwrap();

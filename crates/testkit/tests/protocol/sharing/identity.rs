@@ -50,7 +50,7 @@ fn members_that_restart_together_find_a_survivor_that_has_not_noticed() {
         let patient = |number| at(number).seed("all.example").detector(detector);
         sim.set_hostname("all.example", [0, 1, 2].map(|number| addr(number).ip()));
         let nodes = start_all(sim, 3, patient);
-        SharedKeys::new(&nodes[2]).unwrap().set("mode", "production").unwrap();
+        nodes[2].shared().set("mode", "production").unwrap();
         sim.run_for(secs(100));
         sim.set_hostname("all.example", [addr(0).ip(), addr(1).ip()]);
         nodes[0].stop();
@@ -85,7 +85,7 @@ fn members_that_were_joined_by_hand_find_each_other_after_a_power_cut() {
         let members = [0, 1, 9].map(|number| Member::join(sim, host(number)));
         sim.run_for(TIMEOUT);
         assert_eq!(
-            members.each_ref().map(|it| it.node.members(&MemberFilter::alive()).len()),
+            members.each_ref().map(|it| it.node.members(MemberFilter::alive()).len()),
             [2, 2, 1]
         );
     });

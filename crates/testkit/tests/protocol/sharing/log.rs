@@ -55,7 +55,7 @@ fn ttl_counts_from_the_time_of_its_own_frame() {
     let member = with_log(sim, 0);
     for key in ["first", "second"] {
         sim.run_for(secs(100));
-        confirm(member.shared.set_with(key, &1, SetOptions::new().ttl(secs(1_000))));
+        confirm(member.shared.set_with(key, 1, SetOptions::new().ttl(secs(1_000))));
     }
     sim.cut_power(&member.node);
     let member = Member::start(sim, host(0));
@@ -91,7 +91,7 @@ fn space_and_writes_stay_bounded_while_keys_come_and_go() {
     let Member { node, shared } = with_log(sim, 0);
     let keys = sized(6_000, 200_000);
     for number in 0..keys {
-        shared.set_with(&format!("job/{number}"), &1, SetOptions::new().ttl(secs(5))).unwrap();
+        shared.set_with(&format!("job/{number}"), 1, SetOptions::new().ttl(secs(5))).unwrap();
         sim.run_for(ms(100));
         assert!(space(sim) < 100_000, "{}", space(sim));
     }

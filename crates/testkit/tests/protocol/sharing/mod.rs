@@ -41,7 +41,7 @@ struct Member {
 
 impl Member {
     fn new(node: Node) -> Member {
-        Member { shared: SharedKeys::new(&node).unwrap(), node }
+        Member { shared: node.shared(), node }
     }
 
     fn start(sim: &Sim, builder: Builder) -> Member {
@@ -55,7 +55,7 @@ impl Member {
     }
 
     fn get(&self, key: &str) -> Option<String> {
-        self.shared.get(key).map(|value| value.decode().unwrap())
+        self.shared.value(key).map(|value| value.decode().unwrap())
     }
 }
 

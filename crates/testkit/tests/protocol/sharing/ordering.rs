@@ -41,7 +41,7 @@ fn concurrent_writes_converge_on_one_value_despite_loss() {
         sim.set_faults(Faults::NONE.with_loss(0.1).with_delay(ms(1)..ms(80)));
         for round in 0..5 {
             for (number, member) in members.iter().enumerate() {
-                member.shared.set("key", &format!("{round} of {number}")).unwrap();
+                member.shared.set("key", format!("{round} of {number}")).unwrap();
             }
             sim.run_for(ms(30));
         }
@@ -229,7 +229,7 @@ fn shared_value_can_be_as_large_as_any_value() {
     writer.node.leave(TIMEOUT).unwrap();
     sim.run_for(secs(10));
     for member in &members {
-        assert!(member.shared.get("key") == Some(value.clone()));
+        assert!(member.shared.value("key") == Some(value.clone()));
     }
 }
 
@@ -283,7 +283,7 @@ fn longest_keys_and_names_get_through_the_smallest_datagrams_despite_loss() {
         let mut members = vec![start(0), start(1)];
         sim.set_faults(Faults::NONE.with_loss(0.1).with_delay(ms(1)..ms(10)));
         for number in 0..40 {
-            members[1].shared.set(&format!("{number:0256}"), &"x".repeat(number * 200)).unwrap();
+            members[1].shared.set(&format!("{number:0256}"), "x".repeat(number * 200)).unwrap();
         }
         settle(sim, &members, 40);
         members.push(start(2));

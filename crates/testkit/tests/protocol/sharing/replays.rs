@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use grapevine_cluster::internals::{KEPT_DELETIONS, KEPT_EXPIRIES, Message, Status};
-use grapevine_cluster::{EventFilter, Limits, SetOptions, Topic};
+use grapevine_cluster::{EventFilter, Limits, SetOptions};
 use grapevine_testkit::forge::records;
 use grapevine_testkit::nodes::{is_whole, live_peers};
 use grapevine_testkit::recorder::replay;
@@ -73,9 +73,9 @@ fn deleted_key_without_a_ttl_stays_gone_without_its_tombstone() {
 fn subscriber_hears_nothing_more_of_a_publisher_that_crashed_long_ago() {
     let sim = &unchecked_sim(1);
     let members = cluster(sim, 3);
-    let inbox = Topic::new(&members[0].node, "news").unwrap().subscribe();
+    let inbox = members[0].node.topic("news").unwrap().subscribe();
     sim.engine().tap();
-    Topic::new(&members[2].node, "news").unwrap().publish("hello").unwrap();
+    members[2].node.topic("news").unwrap().publish("hello").unwrap();
     sim.run_for(secs(1));
     members[2].node.stop();
     sim.run_for(secs(10));

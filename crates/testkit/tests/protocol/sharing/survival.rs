@@ -1,7 +1,7 @@
 //! Shared keys outlive the members that wrote them.
 
+use grapevine_cluster::Error;
 use grapevine_cluster::sim::{Faults, Link};
-use grapevine_cluster::{Error, Topic};
 use grapevine_testkit::ms;
 
 use super::*;
@@ -17,7 +17,7 @@ fn confirmed_write_survives_although_the_nearest_member_was_leaving() {
         import(&members[0], 1, 1);
         sim.run_for(secs(20) + ms(offset));
         // A message makes the handover last.
-        Topic::new(&members[1].node, "news").unwrap().publish("bye").unwrap();
+        members[1].node.topic("news").unwrap().publish("bye").unwrap();
 
         let writer = Member::new(members[0].node.clone());
         let due = sim.elapsed() + ms(100);
@@ -49,7 +49,7 @@ fn write_is_confirmed_promptly_while_the_nearest_member_is_leaving() {
         }
         let members = cluster(&sim, size);
         // A message makes the handover last.
-        Topic::new(&members[1].node, "news").unwrap().publish("bye").unwrap();
+        members[1].node.topic("news").unwrap().publish("bye").unwrap();
 
         let writer = Member::new(members[0].node.clone());
         let mut pending = None;
@@ -294,7 +294,7 @@ fn write_to_a_key_that_changes_all_the_time_is_confirmed() {
     let write = members[0].shared.set("load", "first").unwrap();
     write.wait_replicated(Duration::ZERO).unwrap_err();
     for count in 0..100 {
-        members[0].shared.set("load", &count).unwrap();
+        members[0].shared.set("load", count).unwrap();
         sim.run_for(ms(20));
     }
     write.wait_replicated(Duration::ZERO).unwrap();

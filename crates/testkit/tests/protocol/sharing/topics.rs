@@ -14,7 +14,7 @@ fn every_subscriber_of_a_topic_receives_its_messages_and_no_others() {
     let sim = &checked_sim(1);
     let nodes = start_all(sim, 3, |number| builder(number).name(format!("m{number}")));
     let subscriptions = [0, 1, 1, 2].map(|number| topic(&nodes[number]).subscribe());
-    let other = Topic::new(&nodes[1], "topic/other").unwrap().subscribe();
+    let other = nodes[1].topic("topic/other").unwrap().subscribe();
     topic(&nodes[0]).publish("hello").unwrap();
     sim.run_for(2 * RETENTION);
     for subscription in &subscriptions {
@@ -411,7 +411,7 @@ fn member_that_has_been_quiet_for_a_month_still_counts_as_a_publisher() {
     let node = sim.start(Node::builder().interval(secs(300))).unwrap();
     Publisher::new(&node).publish(1);
     sim.run_for(secs(31 * 24 * 3_600));
-    assert!(node.get(node.addr(), "grapevine/message/count").is_some());
+    assert!(node.value(node.addr(), "grapevine/message/count").is_some());
 }
 
 #[test]
@@ -457,11 +457,9 @@ fn transfer_that_a_fault_has_held_up_is_not_overload() {
     sim.set_faults(Faults::NONE.with_delay(ms(10)..ms(11)));
     sim.run_for(secs(10));
     topic(&nodes[0]).publish(value_of_size(3_000)).unwrap();
-    assert!(
-        sim.run_until(secs(1), || nodes[1]
-            .get(nodes[0].addr(), "grapevine/message/count")
-            .is_some())
-    );
+    assert!(sim.run_until(secs(1), || {
+        nodes[1].value(nodes[0].addr(), "grapevine/message/count").is_some()
+    }));
     sim.isolate(nodes[1].addr());
     sim.run_for(ms(1_200));
     sim.heal();
@@ -602,7 +600,7 @@ fn rejected_message_is_delivered_to_nobody_and_is_not_missed() {
     let sim = &checked_sim(1);
     let early = sim.start(builder(2)).unwrap();
     let early_reader = Reader::new(&early);
-    assert!(matches!(topic(&early).publish(&7), Err(Error::NotJoined { .. })));
+    assert!(matches!(topic(&early).publish(7), Err(Error::NotJoined { .. })));
 
     let seed = sim.start(builder(0)).unwrap();
     let mut readers = [early_reader, Reader::new(&seed)];
@@ -669,7 +667,7 @@ fn busy_members_lose_no_messages_and_do_not_hold_back_a_quiet_publisher() {
             for topic in &topics[..busy] {
                 while topic.publish_timeout(value_of_size(size), Duration::ZERO).is_ok() {}
             }
-            nodes[7].set("status", &format!("{second:020000}")).unwrap();
+            nodes[7].set("status", format!("{second:020000}")).unwrap();
             topics[8].publish_timeout("reload", Duration::ZERO).unwrap();
             sim.run_for(secs(1));
         }
@@ -689,9 +687,9 @@ fn publisher_waits_for_room_until_its_timeout() {
     let node = sim.start(Builder::from(with!(Config { limits, ..Config::default() }))).unwrap();
     Publisher::new(&node).publish(4);
     let start = sim.elapsed();
-    assert!(matches!(topic(&node).publish_timeout(&4, secs(1)), Err(Error::Overloaded { .. })));
+    assert!(matches!(topic(&node).publish_timeout(4, secs(1)), Err(Error::Overloaded { .. })));
     assert_eq!(sim.elapsed() - start, secs(1));
-    topic(&node).publish_timeout(&4, Duration::MAX).unwrap();
+    topic(&node).publish_timeout(4, Duration::MAX).unwrap();
     assert_eq!(sim.elapsed() - start, secs(2));
 }
 
@@ -766,7 +764,7 @@ fn message_does_not_wait_for_another_member_with_a_small_budget() {
     let mut publisher = Publisher::new(&nodes[1]);
     for round in 0..10 {
         for key in ["a", "b", "c"] {
-            nodes[2].set(key, &format!("{round:060000}")).unwrap();
+            nodes[2].set(key, format!("{round:060000}")).unwrap();
         }
         publisher.publish_padded(3_000);
         sim.run_for(secs(8));
@@ -827,7 +825,7 @@ fn large_messages_that_looked_too_late_are_fetched_once_the_link_is_idle() {
 }
 
 fn topic(node: &Node) -> Topic {
-    Topic::new(node, "topic").unwrap()
+    node.topic("topic").unwrap()
 }
 
 fn limit_bandwidth(sim: &Sim, node: &Node, bytes_per_second: u64) {
@@ -856,7 +854,7 @@ impl Publisher {
 
     #[track_caller]
     fn publish_padded(&mut self, size: usize) {
-        self.topic.publish(&format!("{:0size$}", self.next)).unwrap();
+        self.topic.publish(format!("{:0size$}", self.next)).unwrap();
         self.next += 1;
     }
 }
@@ -911,7 +909,7 @@ fn expired_message_no_longer_holds_its_publisher_back() {
     let mut config = Config::default();
     config.send_budget = 1_400;
     let nodes = start_all(sim, 4, |it| Builder::from(config.clone()).bind(addr(it)).seed(addr(0)));
-    let topic = Topic::new(&nodes[0], "topic").unwrap();
+    let topic = nodes[0].topic("topic").unwrap();
     topic.publish(value_of_size(60_000)).unwrap();
     sim.run_for(secs(61));
     topic.publish_timeout("next", Duration::ZERO).unwrap();

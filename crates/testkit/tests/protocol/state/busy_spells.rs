@@ -61,7 +61,7 @@ fn be_busy(sim: &Sim, nodes: &[Node]) {
         sim.set_links(node.addr(), Link::UNLIMITED, Link::UNLIMITED.with_jitter(ms(800)));
     }
     for node in nodes {
-        node.set("during", &"x".repeat(2_000)).unwrap();
+        node.set("during", "x".repeat(2_000)).unwrap();
         sim.run_for(ms(500));
     }
     sim.run_for(secs(2));
@@ -73,8 +73,8 @@ fn be_busy(sim: &Sim, nodes: &[Node]) {
 fn time_to_spread(sim: &Sim, nodes: &[Node], writer: &Node, key: &str) -> Duration {
     sim.run_for(secs(1));
     let began = sim.elapsed();
-    writer.set(key, &"x".repeat(30_000)).unwrap();
-    let has_arrived = || nodes.iter().all(|node| node.get(writer.addr(), key).is_some());
+    writer.set(key, "x".repeat(30_000)).unwrap();
+    let has_arrived = || nodes.iter().all(|node| node.value(writer.addr(), key).is_some());
     assert!(sim.run_until(secs(30), has_arrived));
     sim.elapsed() - began
 }

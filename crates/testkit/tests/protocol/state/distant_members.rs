@@ -33,7 +33,7 @@ fn busy_sites_fetch_what_a_member_wrote_while_it_was_cut_off() {
     for seed in 40..sized(44, 140) {
         let sim = &unchecked_sim(seed);
         let nodes = cluster(sim, 5);
-        let tables: Vec<SharedKeys> = nodes.iter().map(|it| SharedKeys::new(it).unwrap()).collect();
+        let tables: Vec<SharedKeys> = nodes.iter().map(|it| it.shared()).collect();
         let write_for = |seconds: usize| {
             for (from, to) in [(0, 1), (0, 3), (2, 1), (2, 3), (4, 0), (4, 1), (4, 2), (4, 3)] {
                 let [from, to] = [from, to].map(|number| nodes[number].addr());
@@ -42,16 +42,16 @@ fn busy_sites_fetch_what_a_member_wrote_while_it_was_cut_off() {
             }
             for number in 0..seconds * 4 {
                 let key = format!("busy/{}", number % 20);
-                tables[number % 4].set(&key, &format!("{number:02000}")).unwrap();
+                tables[number % 4].set(&key, format!("{number:02000}")).unwrap();
                 sim.run_for(ms(250));
             }
         };
         sim.isolate(nodes[4].addr());
-        tables[4].set("missed", &true).unwrap();
+        tables[4].set("missed", true).unwrap();
         write_for(30);
         sim.heal();
         write_for(60);
-        assert!(tables.iter().all(|table| table.get("missed").is_some()), "seed {seed}");
+        assert!(tables.iter().all(|table| table.value("missed").is_some()), "seed {seed}");
     }
 }
 
@@ -67,19 +67,19 @@ fn distant_member_is_heard(seed: u64, size: u8, distance: Duration, loss: f64) {
     nodes.push(far.clone());
     let limit = secs(5) + distance * 15;
     let all_get = |key| {
-        let has_key = |node: &Node| node.get(far.addr(), key).is_some();
+        let has_key = |node: &Node| node.value(far.addr(), key).is_some();
         assert!(sim.run_until(limit, || nodes.iter().all(has_key) && is_whole(&nodes)), "{key}");
     };
     all_get("role");
 
     let large = "x".repeat(20_000);
-    let write = SharedKeys::new(&far).unwrap().set("setting", &large).unwrap();
+    let write = far.shared().set("setting", &large).unwrap();
     write.wait_replicated(limit).unwrap();
     far.set("large", &large).unwrap();
     all_get("large");
 
     sim.isolate(far.addr());
-    far.set("offline", &true).unwrap();
+    far.set("offline", true).unwrap();
     sim.run_for(secs(30));
     sim.heal();
     move_away();

@@ -125,11 +125,7 @@ fn copies_with_gaps_have_nothing_to_exchange() {
     }
     for (at, with) in [(p, q), (q, p)] {
         let theirs = net.core(with).members().record(r).unwrap();
-        let answers = net.inject(
-            at,
-            forger.addr(),
-            &forger.compare(at.socket_addr().port().into(), &[theirs]),
-        );
+        let answers = net.inject(at, forger.addr(), &forger.compare(at.port().into(), &[theirs]));
         let about = answers
             .iter()
             .flat_map(|(_, answer)| records(answer))

@@ -23,7 +23,7 @@ fn only_the_path_to_a_slow_member_is_congested_and_only_under_load() {
         let mut congested = 0;
         for round in 0..200 {
             for key in 0..20 {
-                nodes[writer].set(&format!("{round}/{key}"), &"x".repeat(200)).unwrap();
+                nodes[writer].set(&format!("{round}/{key}"), "x".repeat(200)).unwrap();
             }
             sim.run_for(ms(100));
             assert!(!path(&nodes[0], 1).congested);
@@ -48,5 +48,5 @@ fn measurements_age_in_a_quiet_cluster_until_the_paths_are_unmeasured() {
     assert!(path(&nodes[0], 1).age > MINUTE);
     assert!(nodes[0].metrics().contains("grapevine_max_rtt_seconds 0\n"));
     sim.run_for(4 * MINUTE);
-    assert!(nodes[0].members(&MemberFilter::all()).iter().all(|member| member.path.is_none()));
+    assert!(nodes[0].members(MemberFilter::all()).iter().all(|member| member.path.is_none()));
 }

@@ -9,7 +9,7 @@ use grapevine_testkit::{checked_sim, secs};
 fn cluster_with_a_failed_member(sim: &Sim) -> Vec<Node> {
     let nodes = start_all(sim, 4, |number| {
         let zone = if number % 2 == 0 { "even" } else { "odd" };
-        member(&format!("m{number}"), number).zone(zone).initial("shard/1", &number)
+        member(&format!("m{number}"), number).zone(zone).initial("shard/1", number)
     });
     nodes[1].set("shard/10", "1").unwrap();
     nodes[3].stop();
@@ -28,8 +28,8 @@ fn filters_combine_state_zone_and_entries() {
     assert_eq!(names(MemberFilter::in_state(MemberState::Failed)), ["m3"]);
     assert_eq!(names(MemberFilter::all().in_zone("odd")), ["m1", "m3"]);
     assert_eq!(names(MemberFilter::all().in_zone("odd").with_key("shard/10")), ["m1"]);
-    assert_eq!(names(MemberFilter::all().with_value("shard/1", &3_i64)), ["m3"]);
-    assert!(names(MemberFilter::all().with_value("shard/10", &1)).is_empty());
+    assert_eq!(names(MemberFilter::all().with_value("shard/1", 3_i64)), ["m3"]);
+    assert!(names(MemberFilter::all().with_value("shard/10", 1)).is_empty());
     assert_eq!(names(MemberFilter::all().with_text("shard/10", "1")), ["m1"]);
     assert_eq!(names(MemberFilter::all().with_text("shard/1", "1")), ["m1"]);
 }
@@ -38,12 +38,12 @@ fn filters_combine_state_zone_and_entries() {
 fn failed_member_can_be_read_by_name_but_is_not_found() {
     let nodes = cluster_with_a_failed_member(&checked_sim(1));
     let node = &nodes[0];
-    assert!(node.get("m3", "shard/1").is_some());
+    assert!(node.value("m3", "shard/1").is_some());
     let found: Vec<_> = node.find_key("shard/1").into_iter().map(|entry| entry.name).collect();
     assert_eq!(found, ["m0", "m1", "m2"]);
-    assert_eq!(node.owners("job", 9, &MemberFilter::all()).len(), 3);
+    assert_eq!(node.owners("job", 9, MemberFilter::all()).len(), 3);
 
-    let members = node.members_with_entries(&MemberFilter::all(), "shard/");
+    let members = node.members_with_entries(MemberFilter::all(), "shard/");
     let shards: Vec<usize> = members.iter().map(|(_, entries)| entries.len()).collect();
     assert_eq!(shards, [1, 2, 1, 1]);
 }
@@ -53,5 +53,5 @@ fn encoded_value_is_stored_byte_for_byte() {
     let node = checked_sim(1).start(member("m0", 0)).unwrap();
     let binary = Value::from_msgpack([0xc4, 2, 0, 255]);
     node.set("binary", binary.clone()).unwrap();
-    assert_eq!(node.get("m0", "binary"), Some(binary));
+    assert_eq!(node.value("m0", "binary"), Some(binary));
 }

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use grapevine_cluster::Node;
 use grapevine_cluster::sim::{Faults, Link, Scope, Sim};
-use grapevine_cluster::{Node, SharedKeys, Topic};
 use grapevine_testkit::nodes::{MINUTE, addr, cluster, member, round_trip, start_all};
 use grapevine_testkit::{ms, secs, unchecked_sim};
 
@@ -38,9 +38,7 @@ fn join_time(write: fn(&Node, &str, &str), first: Link, later: Link) -> Duration
 #[test]
 fn join_over_an_uneven_link_is_as_quick_as_over_a_long_one() {
     let own = |node: &Node, key: &str, value: &str| _ = node.set(key, value).unwrap();
-    let shared = |node: &Node, key: &str, value: &str| {
-        _ = SharedKeys::new(node).unwrap().set(key, value).unwrap()
-    };
+    let shared = |node: &Node, key: &str, value: &str| _ = node.shared().set(key, value).unwrap();
     for write in [own, shared] {
         let steady = join_time(write, LONG, LONG);
         for (first, later) in [(BURSTY, BURSTY), (JITTERY, JITTERY), (WIFI, LONG)] {
@@ -56,7 +54,7 @@ fn round_trip_during_join(seed: u64, link: Link) -> Duration {
     connect_laptop(&sim, link.with_bytes_per_second(32_000).with_queue(secs(10)));
     let server = cluster(&sim, 1).remove(0);
     for number in 0..30 {
-        server.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+        server.set(&format!("large/{number}"), "x".repeat(60_000)).unwrap();
     }
     let _laptop = sim.start(member("laptop", LAPTOP)).unwrap();
     sim.run_for(secs(5));
@@ -84,13 +82,13 @@ fn overload_under_light_load(seed: u64, link: Link, publisher: u8) -> Duration {
     let sim = unchecked_sim(seed);
     connect_laptop(&sim, WIFI);
     let nodes = cluster(&sim, 4);
-    let topic = Topic::new(&nodes[usize::from(publisher)], "news").unwrap();
+    let topic = nodes[usize::from(publisher)].topic("news").unwrap();
     let mut overloaded = Duration::ZERO;
     for round in 0..750 {
         if round == 100 {
             connect_laptop(&sim, link);
         }
-        topic.publish(&"x".repeat(200)).unwrap();
+        topic.publish("x".repeat(200)).unwrap();
         sim.run_for(ms(20));
         if nodes.iter().any(|it| it.stats().overloaded) {
             overloaded += ms(20);
@@ -127,7 +125,7 @@ fn brief_backlog_brings_no_advice_to_write_less() {
     sim.run_for(secs(10));
     sim.engine().record();
     for number in 0..8 {
-        server.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+        server.set(&format!("large/{number}"), "x".repeat(60_000)).unwrap();
     }
     assert!(sim.run_until(secs(5), || laptop.stats().overloaded));
     sim.run_for(secs(10));
@@ -138,7 +136,7 @@ fn brief_backlog_brings_no_advice_to_write_less() {
 fn write_for(sim: &Sim, writer: &Node, seconds: u32) -> u64 {
     let before = writer.stats().datagrams_sent;
     for round in 0..seconds * 10 {
-        SharedKeys::new(writer).unwrap().set("round", &round).unwrap();
+        writer.shared().set("round", round).unwrap();
         sim.run_for(ms(100));
     }
     writer.stats().datagrams_sent - before

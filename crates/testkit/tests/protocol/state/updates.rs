@@ -90,7 +90,7 @@ fn values_of_an_update_stay_together_after_its_tombstones_are_collected() {
     let owner = join(&sim, 0, forgetful);
     let reader = join(&sim, 1, config(576));
     // The deleted key lies between two values that shrink.
-    owner.set("u/00-old", &0).unwrap();
+    owner.set("u/00-old", 0).unwrap();
     owner.update(Update::from_iter([("u/00", text(1, 320)), ("u/01", text(1, 320))])).unwrap();
     sim.run_for(secs(1.0));
     sim.pause(reader.addr());
@@ -128,7 +128,7 @@ fn update_deletes_a_key_from_before_a_restart_together_with_its_other_changes() 
     let owner = sim.start(member(1, config(1_400))).unwrap();
     owner.update(Update::from_iter([("u/error", None), ("u/state", text(2, 10))])).unwrap();
     for n in 0..500 {
-        owner.set(&format!("later/{n}"), &"x".repeat(500)).unwrap();
+        owner.set(&format!("later/{n}"), "x".repeat(500)).unwrap();
     }
     assert!(sim.run_until(secs(10.0), || stored_round(&reader, &owner, "u/state") == Some(2)));
     assert_eq!(stored_round(&reader, &owner, "u/error"), None);
@@ -150,10 +150,10 @@ fn updates_stay_whole(sizes: [usize; 3], faults: &Faults, adjust: impl Fn(Builde
             limit_paths(&sim, &nodes, sizes);
             // Other entries move the update to different places in a datagram.
             owner
-                .set_with("before", &"x".repeat(round * 15), SetOptions::new().ttl(secs(600.0)))
+                .set_with("before", "x".repeat(round * 15), SetOptions::new().ttl(secs(600.0)))
                 .unwrap();
             write(owner, round, shape);
-            owner.set("after", &round).unwrap();
+            owner.set("after", round).unwrap();
             let has_arrived = sim.run_until(secs(120.0), || rounds() == [Some(round); 2]);
             assert!(has_arrived, "round {round} of {shape:?} with {sizes:?}: {:?}", rounds());
         }
@@ -215,5 +215,5 @@ fn round_at(node: &Node, keys: usize) -> Option<usize> {
 
 /// Unlike `find`, this also reads the map of a member that is joining or has failed.
 fn stored_round(reader: &Node, owner: &Node, key: &str) -> Option<usize> {
-    reader.get(owner.addr(), key).as_ref().map(round_of)
+    reader.value(owner.addr(), key).as_ref().map(round_of)
 }

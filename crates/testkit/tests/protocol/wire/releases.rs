@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use grapevine_cluster::internals::{Header, Message, Seal};
 use grapevine_cluster::keyring::{Keyring, SecretKey};
-use grapevine_cluster::{Config, Event, PeerAddr, SetOptions, SharedKeys, Value};
+use grapevine_cluster::{Config, Event, PeerAddr, SetOptions, Value};
 use grapevine_testkit::nodes::{addr, at};
 use grapevine_testkit::{Net, checked_sim, ms, secs, with};
 
@@ -109,14 +109,14 @@ fn node_starts_from_a_released_data_directory() {
         sim.run_for(secs(600));
         let peer = sim.start(at(1).seed(addr(9))).unwrap();
         let node = sim.start(at(0).seed(addr(9)).data_dir("data")).unwrap();
-        let shared = SharedKeys::new(&node).unwrap();
+        let shared = node.shared();
         node.wait_joined(secs(60)).unwrap();
         assert!(peer.member(node.addr()).is_some(), "it remembers its peer");
 
         let keys: Vec<_> = shared.list("").iter().map(|entry| entry.key.to_string()).collect();
         assert_eq!(keys, ["changed", "large", "lease"]);
-        assert_eq!(shared.get("changed").unwrap().as_str(), Some("new"));
-        assert_eq!(shared.get("large").unwrap().decode::<Vec<u32>>().unwrap(), large());
+        assert_eq!(shared.value("changed").unwrap().as_str(), Some("new"));
+        assert_eq!(shared.value("large").unwrap().decode::<Vec<u32>>().unwrap(), large());
         let ttl = shared.entry("lease").unwrap().ttl.unwrap();
         assert!(ttl.abs_diff(secs(3_000)) < secs(30), "{ttl:?}");
     }
@@ -127,13 +127,13 @@ fn data_directory() -> BTreeMap<&'static str, Vec<u8>> {
     let sim = checked_sim(1);
     let _peer = sim.start(at(1)).unwrap();
     let node = sim.start(at(0).seed(addr(1)).data_dir("data")).unwrap();
-    let shared = SharedKeys::new(&node).unwrap();
+    let shared = node.shared();
     node.wait_joined(secs(60)).unwrap();
     shared.set("large", &large()).unwrap();
     shared.set("changed", "old").unwrap();
     shared.set("deleted", "old").unwrap();
-    shared.set_with("lease", &1, SetOptions::new().ttl(secs(3_600))).unwrap();
-    shared.set_with("expired", &1, SetOptions::new().ttl(secs(60))).unwrap();
+    shared.set_with("lease", 1, SetOptions::new().ttl(secs(3_600))).unwrap();
+    shared.set_with("expired", 1, SetOptions::new().ttl(secs(60))).unwrap();
     sim.run_for(secs(5));
     shared.set("changed", "new").unwrap();
     sim.run_for(secs(2));

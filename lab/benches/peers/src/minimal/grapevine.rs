@@ -32,7 +32,7 @@ fn report(node: &Node) {
     let events = node.subscribe(EventFilter::all().kinds(changes));
     let mut last = 0;
     loop {
-        let count = node.members(&MemberFilter::alive()).len();
+        let count = node.members(MemberFilter::alive()).len();
         if count != last {
             println!("alive: {count}");
             last = count;

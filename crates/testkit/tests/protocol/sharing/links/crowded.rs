@@ -36,7 +36,7 @@ fn large_values_cross_a_shared_link_and_its_traffic_dies_down() {
         let sim = unchecked_sim(1);
         let members = cluster_with_a_shop(&sim);
         for number in 0..10 {
-            members[writer].node.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+            members[writer].node.set(&format!("large/{number}"), "x".repeat(60_000)).unwrap();
         }
         let has_all = |member: &Member| member.node.find("large/").len() == 10;
         assert!(sim.run_until(TIER_3_TIMEOUT, || members.iter().all(has_all)), "writer {writer}");
@@ -74,10 +74,10 @@ fn members_that_a_slow_publisher_turns_away_lose_no_message_silently() {
         let members = cluster(&sim, 16);
         let subscriptions: Vec<_> = members.iter().map(|it| news(it).subscribe()).collect();
         for number in 0..8 {
-            members[8].node.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+            members[8].node.set(&format!("large/{number}"), "x".repeat(60_000)).unwrap();
         }
         for _ in 0..90 {
-            news(&members[8]).publish(&"x".repeat(2_000)).unwrap();
+            news(&members[8]).publish("x".repeat(2_000)).unwrap();
             sim.run_for(secs(1));
         }
         sim.run_for(secs(90));

@@ -10,11 +10,11 @@ fn messages_and_shared_writes_leave_at_once_beside_routine_chatter() {
     let topic = news(&members[0]);
     for round in 0..100 {
         for member in &members {
-            member.node.set("gauge", &round).unwrap();
+            member.node.set("gauge", round).unwrap();
         }
         sim.run_for(ms(40));
-        topic.publish(&round).unwrap();
-        members[1].shared.set("round", &round.to_string()).unwrap();
+        topic.publish(round).unwrap();
+        members[1].shared.set("round", round.to_string()).unwrap();
         sim.run_for(STEP);
         assert_eq!(deliveries(&messages), (1, 0), "round {round}");
         assert_all_read(&members, "round", Some(&round.to_string()));
@@ -28,7 +28,7 @@ fn rare_change_leaves_at_once_while_routine_ones_stay_batched() {
     let chatter = |rounds: std::ops::Range<u32>| {
         for round in rounds {
             for member in &members {
-                member.node.set("gauge", &round).unwrap();
+                member.node.set("gauge", round).unwrap();
             }
             sim.run_for(STEP);
         }
@@ -40,7 +40,7 @@ fn rare_change_leaves_at_once_while_routine_ones_stay_batched() {
     assert!(sent < 150, "{sent} datagrams for 200 rounds");
     members[0].node.set("flag", "up").unwrap();
     sim.run_for(STEP);
-    assert!(members.iter().all(|it| it.node.get(members[0].node.addr(), "flag").is_some()));
+    assert!(members.iter().all(|it| it.node.value(members[0].node.addr(), "flag").is_some()));
 }
 
 #[test]

@@ -122,7 +122,7 @@ fn shared_writes_that_overload_a_newcomers_link_do_not_hold_up_its_join() {
     let newcomer = Member::start(&sim, builder(3));
     for number in 0..4_000 {
         let key = format!("key/{}", number * 7 % 300);
-        members[0].shared.set(&key, &format!("{number:01000}")).unwrap();
+        members[0].shared.set(&key, format!("{number:01000}")).unwrap();
         sim.run_for(STEP);
     }
     assert!(newcomer.node.health().is_ready());
@@ -188,6 +188,6 @@ fn seed_on_a_long_link_is_not_ready_before_it_has_the_clusters_keys() {
         member.node.set("role", "web").unwrap();
         sim.set_faults(round_trip(ms(1_500)));
         let seed = Member::join(sim, at(0).seed(addr(0)).seed(addr(1)));
-        assert!(seed.node.get(member.node.addr(), "role").is_some());
+        assert!(seed.node.value(member.node.addr(), "role").is_some());
     });
 }

@@ -34,14 +34,14 @@ fn mixed_cluster(sim: &Sim, lan: u8, slow: u8) -> Vec<Member> {
 }
 
 fn news(member: &Member) -> Topic {
-    Topic::new(&member.node, "news").unwrap()
+    member.node.topic("news").unwrap()
 }
 
 /// Publishes `per_second` messages of 100 bytes a second for this long. Returns their number.
 fn publish_for(sim: &Sim, topic: &Topic, per_second: u32, time: Duration) -> usize {
     let count = per_second as usize * time.as_secs() as usize;
     for _ in 0..count {
-        topic.publish_timeout(&"x".repeat(100), Duration::ZERO).unwrap();
+        topic.publish_timeout("x".repeat(100), Duration::ZERO).unwrap();
         sim.run_for(secs(1) / per_second);
     }
     count
@@ -93,9 +93,9 @@ fn burst_from_behind_a_traffic_shaper_reaches_every_reader() {
         let nodes = start_all(&sim, 13, |it| builder(it).zone(format!("zone-{}", it / 2)));
         sim.run_for(secs(20));
         for key in 0..1_000 {
-            nodes[12].set(&key.to_string(), &"x".repeat(200)).unwrap();
+            nodes[12].set(&key.to_string(), "x".repeat(200)).unwrap();
         }
-        let has_all = |node: &Node| node.get(addr(12), "999").is_some();
+        let has_all = |node: &Node| node.value(addr(12), "999").is_some();
         assert!(sim.run_until(secs(120), || nodes.iter().all(has_all)));
     }
 }
@@ -186,7 +186,7 @@ fn overloaded_member_gets_what_fits_and_keeps_the_publishers_lease() {
     for _ in 0..12 {
         publisher.set_with("lease", "held", SetOptions::new().ttl(secs(30))).unwrap();
         publish_for(&sim, &topic, 500, secs(10));
-        assert!(slow.get(publisher.addr(), "lease").is_some());
+        assert!(slow.value(publisher.addr(), "lease").is_some());
     }
     let (got, missed) = deliveries(&messages);
     assert!(got as u64 * 100 > RATE * 120 / 3 && missed > 0, "{got} messages, {missed} notices");
@@ -207,14 +207,14 @@ fn does_slow_publisher_keep_its_lease(seed: u64) -> bool {
     renew().unwrap();
     sim.run_for(secs(5));
     for number in 0..8 {
-        publisher.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+        publisher.set(&format!("large/{number}"), "x".repeat(60_000)).unwrap();
     }
     (0..90).all(|second| {
         if second % 10 == 0 {
             renew().unwrap();
         }
         publish_for(&sim, &news(&members[2]), 20, secs(1));
-        members.iter().all(|member| member.node.get(publisher.addr(), "lease").is_some())
+        members.iter().all(|member| member.node.value(publisher.addr(), "lease").is_some())
     })
 }
 
@@ -240,7 +240,7 @@ fn distant_publisher_that_fills_a_quarter_of_its_link_keeps_its_lease_and_loses_
     for round in 0..12 {
         publisher.set_with("lease", "held", SetOptions::new().ttl(secs(30))).unwrap();
         published += publish_for(&sim, &topic, 80, secs(10));
-        let has_lease = |it: &Member| it.node.get(publisher.addr(), "lease").is_some();
+        let has_lease = |it: &Member| it.node.value(publisher.addr(), "lease").is_some();
         assert!(members.iter().all(has_lease), "round {round}");
     }
     sim.run_for(secs(60));
@@ -256,12 +256,12 @@ fn steady_writes_of_a_slow_member_starve_no_reader() {
         put_behind_modem(&sim, 9, ms(40));
         let nodes = start_all(&sim, 10, |it| builder(it).zone(format!("zone-{}", it / 3)));
         for number in 0..2_400_u32 {
-            nodes[9].set(&format!("key/{number}"), &"x".repeat(200)).unwrap();
+            nodes[9].set(&format!("key/{number}"), "x".repeat(200)).unwrap();
             sim.run_for(ms(25));
             // This one was written 30 s ago.
             let Some(earlier) = number.checked_sub(1_200) else { continue };
             let has_it =
-                |node: &Node| node.get(nodes[9].addr(), &format!("key/{earlier}")).is_some();
+                |node: &Node| node.value(nodes[9].addr(), &format!("key/{earlier}")).is_some();
             assert!(nodes.iter().all(has_it), "key {earlier} with seed {seed}");
         }
     }
@@ -274,11 +274,11 @@ fn messages_do_not_wait_for_a_slow_publishers_large_values() {
         let members = mixed_cluster(&sim, 5, 1);
         let subscriptions: Vec<_> = members.iter().map(|it| news(it).subscribe()).collect();
         for number in 0..20 {
-            members[5].node.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+            members[5].node.set(&format!("large/{number}"), "x".repeat(60_000)).unwrap();
         }
         sim.run_for(secs(5));
         for _ in 0..10 {
-            news(&members[5]).publish(&"x".repeat(size)).unwrap();
+            news(&members[5]).publish("x".repeat(size)).unwrap();
         }
         sim.run_for(secs(15));
         assert!(subscriptions.iter().all(|it| deliveries(it) == (10, 0)), "{size} bytes");
@@ -291,7 +291,7 @@ fn is_fast_again(seed: u64) -> bool {
     let members = mixed_cluster(&sim, 10, 1);
     let is_spread_within = |version: u8, limit| {
         let key = format!("large/{version}");
-        members[10].node.set(&key, &"x".repeat(60_000)).unwrap();
+        members[10].node.set(&key, "x".repeat(60_000)).unwrap();
         sim.run_until(limit, || members.iter().all(|it| it.node.find(&key).len() == 1))
     };
     assert!(is_spread_within(1, secs(60)));
@@ -313,7 +313,7 @@ fn slow_members_bulk_write_does_not_hold_back_writers_on_the_lan() {
     let sim = unchecked_sim(1);
     let members = mixed_cluster(&sim, 5, 1);
     for number in 0..20 {
-        members[5].node.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+        members[5].node.set(&format!("large/{number}"), "x".repeat(60_000)).unwrap();
     }
     let is_refused = |round: &usize| {
         sim.run_for(ms(200));
@@ -332,7 +332,7 @@ fn last_messages_of_a_distant_publisher_reach_everyone_after_its_leave() {
         let members = cluster(&sim, 17);
         let subscriptions: Vec<_> = members.iter().map(|it| news(it).subscribe()).collect();
         for _ in 0..60 {
-            news(&members[16]).publish(&"x".repeat(5_000)).unwrap();
+            news(&members[16]).publish("x".repeat(5_000)).unwrap();
         }
         sim.run_for(secs(2));
         members[16].node.leave(secs(60)).unwrap();
@@ -350,10 +350,10 @@ fn large_value_that_a_slow_member_keeps_rewriting_arrives() {
     let members = cluster(&sim, 11);
     let writer = &members[10].node;
     for round in 0..20_usize {
-        writer.set("report", &format!("{round:060000}")).unwrap();
+        writer.set("report", format!("{round:060000}")).unwrap();
         sim.run_for(secs(5));
         for member in &members {
-            let value = member.node.get(writer.addr(), "report");
+            let value = member.node.value(writer.addr(), "report");
             let seen = value.map_or(0, |it| it.as_str().unwrap().parse().unwrap());
             assert!(round - seen <= 8, "{} has {seen} in round {round}", member.node.addr());
         }
@@ -368,14 +368,14 @@ fn large_lease_does_not_wait_for_other_large_values() {
     let writer = &members[10].node;
     for round in 0..12 {
         let options = SetOptions::new().ttl(secs(30));
-        writer.set_with("lease", &format!("{round:02000}"), options).unwrap();
+        writer.set_with("lease", format!("{round:02000}"), options).unwrap();
         if round == 1 {
             for number in 0..25 {
-                writer.set(&format!("large/{number}"), &"x".repeat(60_000)).unwrap();
+                writer.set(&format!("large/{number}"), "x".repeat(60_000)).unwrap();
             }
         }
         sim.run_for(secs(10));
-        let has_lease = |it: &Member| it.node.get(writer.addr(), "lease").is_some();
+        let has_lease = |it: &Member| it.node.value(writer.addr(), "lease").is_some();
         assert!(members.iter().all(has_lease), "round {round}");
     }
 }
@@ -388,7 +388,7 @@ fn deliveries_after_leaves(publishers: usize, bytes_per_second: u64) -> (usize, 
     let members = cluster(&sim, 9);
     let messages = news(&members[8]).subscribe();
     for member in &members[1..=publishers] {
-        news(member).publish(&"x".repeat(60_000)).unwrap();
+        news(member).publish("x".repeat(60_000)).unwrap();
         member.node.leave(TIMEOUT).unwrap();
     }
     sim.run_for(secs(50));
@@ -410,7 +410,7 @@ fn large_messages_keep_arriving_when_they_do_not_all_fit() {
     let topic = news(&members[0]);
     let got = [(); 4].map(|()| {
         for _ in 0..60 {
-            topic.publish(&"x".repeat(60_000)).unwrap();
+            topic.publish("x".repeat(60_000)).unwrap();
             sim.run_for(secs(1));
         }
         deliveries(&messages).0
@@ -445,7 +445,7 @@ fn shared_leases_are_renewed_during_an_import() {
         for round in 0..7 {
             for lease in &leases {
                 let options = SetOptions::new().ttl(secs(30));
-                members[writer].shared.set_with(lease, &"x".repeat(size), options).unwrap();
+                members[writer].shared.set_with(lease, "x".repeat(size), options).unwrap();
             }
             if round == 1 {
                 import(&members[writer], 6_000, 200);
@@ -465,13 +465,13 @@ fn shared_lease_is_renewed_during_an_import_of_large_values() {
     for second in 0..100 {
         if second % 10 == 0 {
             let options = SetOptions::new().ttl(secs(30));
-            members[4].shared.set_with("worker", &"x".repeat(2_000), options).unwrap();
+            members[4].shared.set_with("worker", "x".repeat(2_000), options).unwrap();
         }
         if second == 15 {
             import(&members[4], 200, 10_000);
         }
         sim.run_for(secs(1));
-        assert!(second < 5 || members[0].shared.get("worker").is_some(), "after {second} s");
+        assert!(second < 5 || members[0].shared.value("worker").is_some(), "after {second} s");
     }
 }
 
@@ -484,7 +484,7 @@ fn flag_does_not_wait_for_an_import() {
         sim.run_for(secs(10));
         members[writer].shared.set("flag", "up").unwrap();
         sim.run_for(secs(3));
-        assert!(members[reader].shared.get("flag").is_some(), "writer {writer}");
+        assert!(members[reader].shared.value("flag").is_some(), "writer {writer}");
     }
 }
 
@@ -512,7 +512,7 @@ fn random_loss_does_not_throttle_a_slow_link() {
     let messages = news(&members[4]).subscribe();
     let topic = news(&members[0]);
     for _ in 0..1_200 {
-        topic.publish(&"x".repeat(1_000)).unwrap();
+        topic.publish("x".repeat(1_000)).unwrap();
         sim.run_for(ms(125));
     }
     sim.run_for(secs(30));
@@ -555,7 +555,7 @@ fn slow_member_is_not_reported_while_it_imports_to_many_zones() {
     let members: Vec<Member> = nodes.into_iter().map(Member::new).collect();
     sim.run_for(secs(40));
     for number in 0..1_000 {
-        members[1].shared.set(&format!("key/{number}"), &"x".repeat(200)).unwrap();
+        members[1].shared.set(&format!("key/{number}"), "x".repeat(200)).unwrap();
     }
     let has_all = |member: &Member| member.node.stats().shared_keys == 1_000;
     assert!(sim.run_until(secs(120), || members.iter().all(has_all)));
