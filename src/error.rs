@@ -27,6 +27,14 @@ pub enum Error {
         /// What is wrong, and which values are valid.
         problem: String,
     },
+    /// No setting has this name. The node was not started.
+    #[error("unknown setting `{name}`; check its spelling against the list of settings")]
+    #[strum(serialize = "config")]
+    #[non_exhaustive]
+    UnknownSetting {
+        /// The name that was given.
+        name: String,
+    },
     /// The socket could not be bound. The node was not started.
     #[error("cannot bind {addr}: {}", bind_advice(.cause))]
     #[non_exhaustive]
@@ -280,8 +288,8 @@ pub enum Error {
     /// The node stopped because the named background thread panicked. Unless your logger or
     /// transport caused it, this is a bug in Grapevine.
     #[error(
-        "the node has stopped because its thread `{thread}` panicked; unless your logger or transport \
-         caused it, please report this bug"
+        "the node has stopped because its thread `{thread}` panicked; unless your logger or \
+         transport caused it, please report this bug"
     )]
     #[non_exhaustive]
     ThreadPanicked {
@@ -299,8 +307,8 @@ pub enum Error {
     /// The node has left and stopped, but too few peers acknowledged the leave within the given
     /// timeout. Some peers may report the node as failed.
     #[error(
-        "the node has stopped, but too few peers confirmed the leave within {timeout:?}, so some may \
-         report it as failed; use a longer timeout"
+        "the node has stopped, but too few peers confirmed the leave within {timeout:?}, so some \
+         may report it as failed; use a longer timeout"
     )]
     #[non_exhaustive]
     LeaveUnconfirmed {

@@ -22,7 +22,8 @@
 //! web.wait_joined(Duration::from_secs(10))?;
 //! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
-//! These nodes use free ports on loopback. On real hosts, add `.bind("0.0.0.0:9000")`.
+//! These nodes use free ports on loopback. On real hosts, add `.bind("0.0.0.0:9000")`, or let
+//! [`Builder::settings_from_env`] read `GRAPEVINE_BIND`, `GRAPEVINE_SEED` and the other settings.
 //!
 //! Install a logger, such as `env_logger` here. A node reports trouble through the `log` crate, so
 //! without one you won't hear of a duplicate name, an unprotected port or a node that is cut off.
@@ -183,6 +184,8 @@ mod event;
 mod stats;
 mod seed_lookup;
 mod config;
+#[doc(hidden)]
+pub mod settings;
 // One member: as a state machine, on threads, and as applications see it.
 #[cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 mod protocol;

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
+use std::{env, fmt, io};
 
 use crate::config::DetectorConfig;
 use crate::config::{Config, Limits, resolve};
@@ -18,6 +18,7 @@ use crate::protocol::{Core, Output};
 use crate::runtime::transport::{Transport, UdpTransport};
 use crate::runtime::{OpenStorage, saver};
 use crate::seed_lookup::SeedLookup;
+use crate::settings::{self, Field, NODE};
 use crate::value::IntoValue;
 
 /// Configures and starts a [`Node`].
@@ -394,6 +395,71 @@ impl Builder {
         self
     }
 
+    /// Changes a setting by name, as the agent's option of that name does.
+    ///
+    /// The names are the same as this builder's methods, from `name` to `send_budget`, along with
+    /// `key_file` and fields such as `limits.keys` and `detector.threshold`. Durations need a unit,
+    /// as in `500ms` or `10s`, and seeds are separated by commas. The text replaces the earlier
+    /// value, and for `seed` the whole list.
+    ///
+    /// ```
+    /// let node = grapevine_cluster::Node::builder()
+    ///     .setting("interval", "500ms")
+    ///     .setting("limits.keys", "1000")
+    ///     .start()?;
+    /// # Ok::<(), grapevine_cluster::Error>(())
+    /// ```
+    ///
+    /// [`Builder::start`] fails if the name is unknown or the text can't be parsed, even if you
+    /// override it later. Blank text is ignored, but it is an error for `key_file`, and for `seed`
+    /// if there are no seeds yet. The agent's `set` isn't supported, so use [`Builder::initial`].
+    #[must_use]
+    pub fn setting(mut self, name: &str, text: &str) -> Self {
+        #[cfg(feature = "encryption")]
+        if name == "key_file" && !text.trim().is_empty() {
+            return self.key_file(text);
+        }
+        match self.parse_setting(name, text) {
+            Ok(()) => self,
+            Err(error) => self.fail(error),
+        }
+    }
+
+    /// Reads each [setting](Builder::setting) of a node from its environment variable, such as
+    /// `GRAPEVINE_BIND`, `GRAPEVINE_SEED`, `GRAPEVINE_KEY_FILE` or `GRAPEVINE_LIMITS_KEYS`.
+    ///
+    /// Later calls override earlier ones, so put your defaults first:
+    ///
+    /// ```no_run
+    /// let node = grapevine_cluster::Node::builder()
+    ///     .bind("0.0.0.0:9000") // unless GRAPEVINE_BIND is set
+    ///     .settings_from_env()
+    ///     .cluster("shop") // whatever GRAPEVINE_CLUSTER says
+    ///     .start()?;
+    /// # Ok::<(), grapevine_cluster::Error>(())
+    /// ```
+    ///
+    /// The variables of services, such as `GRAPEVINE_LISTEN`, are ignored. [`Builder::start`] fails
+    /// if a variable asks something of the node that it can't do:
+    ///
+    /// - `GRAPEVINE_KEY_FILE` without the `encryption` feature
+    /// - an unknown variable that seems to be about encryption, such as `GRAPEVINE_KEYFILE`
+    /// - `GRAPEVINE_SET`, `GRAPEVINE_SEED_COMMAND` or `GRAPEVINE_CONFIG`, which need the agent
+    #[must_use]
+    pub fn settings_from_env(mut self) -> Self {
+        for Field { setting, .. } in NODE {
+            match settings::read_variable(setting.name) {
+                Ok(Some(text)) => self = self.setting(setting.name, &text),
+                Ok(None) => {}
+                Err(error) => self = self.fail(error),
+            }
+        }
+        match check_other_variables() {
+            Ok(()) => self,
+            Err(error) => self.fail(error),
+        }
+    }
+
     /// Returns `true` if a bind address was set, either with [`Builder::bind`] or in a [`Config`].
     ///
     /// A library that starts a node on behalf of an application can use this to decide whether to
@@ -432,7 +498,7 @@ impl Builder {
     /// `sigwait` or `signalfd`, block them before you start the node.
     ///
     /// # Errors
-    /// - [`Error::Config`] if a setting is invalid.
+    /// - [`Error::Config`] or [`Error::UnknownSetting`] if a setting is invalid.
     /// - [`Error::Bind`] if the socket can't be bound, usually because the address is in use.
     /// - [`Error::KeyFile`] if the key file can't be used.
     /// - [`Error::DataDir`] if the data directory can't be used.
@@ -491,6 +557,29 @@ impl Builder {
         Ok((node, prepared))
     }
 
+    fn parse_setting(&mut self, name: &str, text: &str) -> Result<(), Error> {
+        let field = Field::named(NODE, name)?;
+        let values = field.setting.values(text)?;
+        if values.is_empty() {
+            let has_seeds = !self.config.seeds.is_empty() || !self.config.seed_lookups.is_empty();
+            return if name == "seed" && !has_seeds {
+                Err(settings::blank_seeds())
+            } else {
+                Ok(())
+            };
+        }
+        match name {
+            "bind" => self.has_bind = true,
+            "data_dir" => self.open_storage = Some(saver::open),
+            "seed" => self.config.seeds.clear(),
+            _ => {}
+        }
+        for value in values {
+            field.set(&mut self.config, value)?;
+        }
+        Ok(())
+    }
+
     fn resolve(&mut self, setting: &'static str, addr: impl ToSocketAddrs) -> Option<SocketAddr> {
         match resolve(addr) {
             Ok(addr) => Some(addr),
@@ -509,4 +598,24 @@ impl fmt::Debug for Builder {
             .field("error", &self.error)
             .finish_non_exhaustive()
     }
+}
+
+/// Refuses the variables that would leave a node without the seeds or the keys that they ask for.
+fn check_other_variables() -> Result<(), Error> {
+    for (variable, value) in env::vars_os() {
+        let variable = variable.to_string_lossy();
+        let Some(name) = variable.strip_prefix(settings::PREFIX) else { continue };
+        let is_known = NODE.iter().any(|field| field.setting.variable() == variable);
+        if !is_known && settings::suggests_encryption(name) {
+            return Err(Error::config("key_file", settings::misnamed_key_variable(name)));
+        }
+        let setting = match name {
+            "CONFIG" => "config",
+            "SEED_COMMAND" if !value.is_empty() => "seed_command",
+            _ => continue,
+        };
+        let problem = format!("only the agent reads {variable}; unset it, and use other variables");
+        return Err(Error::Config { setting, problem });
+    }
+    Ok(())
 }

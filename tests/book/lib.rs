@@ -25,12 +25,12 @@ mod tests {
     #[test]
     fn documentation_lists_every_setting() {
         let row = |setting: &Setting| {
-            let Setting { name, form, help, is_list, .. } = setting;
-            let (more, default) =
-                (if *is_list { "…" } else { "" }, setting.value(&Settings::default()));
+            let Setting { name, form, help } = setting;
+            let more = if setting.is_list() { "…" } else { "" };
+            let default = Settings::default().value(name);
             format!("| `{name}` | {form}{more} | {} | {help} |\n", default.unwrap_or_default())
         };
-        let table: String = Setting::ALL.iter().map(row).collect();
+        let table: String = Settings::all().map(row).collect();
         assert!(
             include_str!("../../docs/reference/SETTINGS.md").contains(&table),
             "it should have:\n{table}"

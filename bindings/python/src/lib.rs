@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use grapevine_embed::settings::Setting;
+use grapevine_embed::settings::Settings;
 use log::LevelFilter;
 use pyo3::prelude::*;
 
@@ -32,7 +32,7 @@ use task::{Completions, Descriptor, Task};
 /// The names of all settings as keyword arguments, each with the form of its value.
 #[pyfunction]
 fn settings() -> BTreeMap<String, &'static str> {
-    Setting::ALL.iter().map(|setting| (setting.name.replace('.', "_"), setting.form)).collect()
+    Settings::all().map(|setting| (setting.name.replace('.', "_"), setting.form)).collect()
 }
 
 /// The timeout in milliseconds that a pattern sets, and whether it makes the call idempotent.

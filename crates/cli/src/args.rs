@@ -11,7 +11,7 @@ use clap::{
     ValueHint,
 };
 use clap_complete::Shell;
-use grapevine_embed::settings::{Setting, SettingError, Settings};
+use grapevine_embed::settings::Settings;
 use log::LevelFilter;
 
 use crate::help;
@@ -154,34 +154,31 @@ impl SettingArgs {
         settings
     }
 
-    pub fn settings(&self) -> Result<Settings, SettingError> {
+    pub fn settings(&self) -> Result<Settings, grapevine_cluster::Error> {
         let mut settings = SettingArgs::defaults();
         self.0.iter().try_for_each(|(name, text)| settings.set(name, text))?;
-        Ok(settings.complete()?)
+        settings.complete()
     }
 }
 
 impl Group for SettingArgs {
     fn augment_args(command: clap::Command) -> clap::Command {
         let defaults = SettingArgs::defaults();
-        command.args(Setting::ALL.iter().map(|setting| {
+        command.args(Settings::all().map(|setting| {
             let id = setting.name.replace('.', "_");
-            let separator = match setting.form {
-                "HOST:PORT" => Some(','),
-                form => form.ends_with("PATTERN").then_some(';'),
-            };
-            let more = match (setting.value(&defaults), separator) {
+            let separator = setting.separator();
+            let more = match (defaults.value(setting.name), separator) {
                 (Some(default), _) => format!(" [default: {default}]"),
                 (None, Some(sign)) => format!(" Can be repeated, or separated by `{sign}`."),
-                (None, None) if setting.is_list => " Can be repeated.".to_owned(),
+                (None, None) if setting.is_list() => " Can be repeated.".to_owned(),
                 (None, None) => String::new(),
             };
             Arg::new(&id)
                 .long(id.replace('_', "-"))
-                .env(format!("GRAPEVINE_{}", id.to_uppercase()))
+                .env(setting.variable())
                 .value_name(setting.form)
                 .value_delimiter(separator)
-                .action(if setting.is_list { ArgAction::Append } else { ArgAction::Set })
+                .action(if setting.is_list() { ArgAction::Append } else { ArgAction::Set })
                 .help(format!("{}{more}", setting.help))
         }))
     }
@@ -193,7 +190,7 @@ impl Group for SettingArgs {
 
 impl FromArgMatches for SettingArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let values = Setting::ALL.iter().flat_map(|setting| {
+        let values = Settings::all().flat_map(|setting| {
             let texts = matches.get_many::<String>(&setting.name.replace('.', "_"));
             texts.into_iter().flatten().map(|text| (setting.name, text.clone()))
         });

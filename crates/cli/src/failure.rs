@@ -4,7 +4,6 @@ use std::fmt::Display;
 use std::io;
 
 use grapevine_cluster::Error;
-use grapevine_embed::settings::SettingError;
 
 use crate::logging::note;
 
@@ -52,15 +51,6 @@ impl From<Error> for Failure {
                 Failure::Usage(format!("--{}: {problem}", setting.replace(['.', '_'], "-")))
             }
             error => Failure::failed(error),
-        }
-    }
-}
-
-impl From<SettingError> for Failure {
-    fn from(error: SettingError) -> Failure {
-        match error {
-            SettingError::Invalid(error) => error.into(),
-            SettingError::Unknown(_) => Failure::Usage(error.to_string()),
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Finds environment variables that were probably meant to be settings.
 
 use clap::CommandFactory;
+use grapevine_cluster::settings::{PREFIX, misnamed_key_variable, suggests_encryption};
 
 use crate::args::Args;
 use crate::failure::Failure;
 
-const PREFIX: &str = "GRAPEVINE_";
 /// Other variables count as unset if they are empty, but these could leave the agent open.
 const FOR_SECURITY: [&str; 4] = ["CONFIG", "KEY_FILE", "PIN", "HTTP_TOKEN_FILE"];
 
@@ -30,10 +30,8 @@ pub fn check() -> Result<(), Failure> {
         if is_known {
             continue;
         }
-        if suggests_encryption(name) {
-            return Err(Failure::Usage(format!(
-                "unknown variable {PREFIX}{name}; unset it, and use {PREFIX}KEY_FILE for encryption"
-            )));
+        if suggests_encryption(name) || resembles(&name.to_uppercase(), "KEY_FILE") {
+            return Err(Failure::Usage(misnamed_key_variable(name)));
         }
         let similar = known.iter().filter(|known| resembles(name, known));
         let suggestions: Vec<String> = similar.map(|known| format!("{PREFIX}{known}")).collect();
@@ -45,16 +43,6 @@ pub fn check() -> Result<(), Failure> {
         }
     }
     Ok(())
-}
-
-fn suggests_encryption(name: &str) -> bool {
-    const HINTS: [&str; 8] = ["KEY", "CRYPT", "SECRET", "SECUR", "PSK", "TLS", "SSL", "PASS"];
-    let name = name.to_uppercase();
-    // Kubernetes derives variables from the names of services and ports, such as `grapevine-tls`.
-    let is_foreign = name.starts_with("TEST_")
-        || name.ends_with("SERVICE_HOST")
-        || name.split('_').any(|word| word == "PORT");
-    !is_foreign && (HINTS.iter().any(|hint| name.contains(hint)) || resembles(&name, "KEY_FILE"))
 }
 
 /// The names of the agent's variables, without the prefix.

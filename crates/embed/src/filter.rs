@@ -14,9 +14,10 @@ const STATES: [MemberState; 4] =
 /// In JSON every field is optional, and an unknown field is an error.
 ///
 /// ```
+/// use grapevine_cluster::Node;
 /// use grapevine_embed::Filter;
 ///
-/// let node = grapevine_cluster::Node::builder().initial("role", "web").initial("port", 80).start()?;
+/// let node = Node::builder().initial("role", "web").initial("port", 80).start()?;
 /// let json = r#"{"states": ["alive"], "with_keys": ["port"], "with_values": {"role": "web"}}"#;
 /// let filter: Filter = serde_json::from_str(json)?;
 /// assert_eq!(filter.members(&node).len(), 1);

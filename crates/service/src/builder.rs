@@ -3,12 +3,14 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
+use grapevine_cluster::settings::{Field, NODE, read_variable};
 use grapevine_cluster::support::resolve;
 use grapevine_cluster::{Builder, Error, Node};
 
 use crate::config::{ServiceConfig, config};
 use crate::handle::Service;
 use crate::pattern::{IntoPattern, Pattern};
+use crate::settings::SERVICE;
 
 /// Configures and starts a [`Service`], together with its node.
 ///
@@ -27,6 +29,10 @@ pub struct ServiceBuilder {
     config: ServiceConfig,
     node: Option<Node>,
     gossip: Option<Builder>,
+    /// Whether the application has configured a node, rather than only the environment.
+    has_node_settings: bool,
+    /// Whether the environment asks for encryption.
+    needs_keys: bool,
     /// The first invalid argument, which `start` reports.
     first_error: Option<Error>,
 }
@@ -63,11 +69,14 @@ impl ServiceBuilder {
     /// service doesn't listen, the node picks a free port on 127.0.0.1, so you need
     /// [`Builder::bind`] to join members on other hosts.
     ///
-    /// [`ServiceBuilder::start`] fails if you call this twice.
+    /// [`ServiceBuilder::start`] fails if you call this twice, or after the node has got settings
+    /// from [`setting`](Self::setting) or [`settings_from_env`](Self::settings_from_env).
     #[must_use]
     pub fn gossip(mut self, settings: Builder) -> Self {
+        self.has_node_settings = true;
         if self.gossip.replace(settings).is_some() {
-            let problem = "it is given twice; put all of the node's settings in one builder";
+            let problem = "the node's settings are given twice; call it once, and before \
+                           `setting` or `settings_from_env`";
             self.first_error.get_or_insert(config("gossip", problem.to_owned()));
         }
         self
@@ -131,8 +140,8 @@ impl ServiceBuilder {
         self
     }
 
-    /// Sets whether calls stay within this node's [zone](grapevine_cluster::Builder::zone) as long as it
-    /// has a working provider. Sharded calls ignore zones. Default: `true`.
+    /// Sets whether calls stay within this node's [zone](grapevine_cluster::Builder::zone) as long
+    /// as it has a working provider. Sharded calls ignore zones. Default: `true`.
     ///
     /// Turn it off if a zone has too few providers for its callers.
     #[must_use]
@@ -224,6 +233,51 @@ impl ServiceBuilder {
         self
     }
 
+    /// Changes a setting of the service or [of its node](Builder::setting) by name, as the agent's
+    /// option of that name does.
+    ///
+    /// A service's names are `listen`, `listen_plain`, `pin` and `client`. Its other methods, apart
+    /// from `events`, have the prefix `service.`, as in `service.timeout`. A client is written as
+    /// `HOST:PORT=PATTERN`. Several pins or clients are separated by `;`, and replace earlier ones.
+    ///
+    /// ```
+    /// let service = grapevine_service::Service::builder()
+    ///     .setting("service.timeout", "5s")
+    ///     .setting("interval", "500ms")
+    ///     .start()?;
+    /// # Ok::<(), grapevine_cluster::Error>(())
+    /// ```
+    ///
+    /// [`ServiceBuilder::start`] fails if the name is unknown, the text is invalid or a pin is
+    /// blank.
+    #[must_use]
+    pub fn setting(mut self, name: &str, text: &str) -> Self {
+        if Field::named(NODE, name).is_ok() {
+            self.has_node_settings = true;
+            self.gossip = Some(self.gossip.unwrap_or_default().setting(name, text));
+        } else if let Err(error) = self.parse_setting(name, text) {
+            self.first_error.get_or_insert(error);
+        }
+        self
+    }
+
+    /// Reads each [setting](Self::setting) of the service and [of its
+    /// node](Builder::settings_from_env) from its environment variable, such as `GRAPEVINE_LISTEN`,
+    /// `GRAPEVINE_SERVICE_TIMEOUT` or `GRAPEVINE_SEED`.
+    ///
+    /// Later calls override earlier ones, so put your defaults first, including any call to
+    /// [`gossip`](Self::gossip). A [node](Self::node) that is already running keeps its settings,
+    /// but [`ServiceBuilder::start`] fails if it lacks the encryption that the environment asks
+    /// for.
+    #[must_use]
+    pub fn settings_from_env(mut self) -> Self {
+        self.gossip = Some(self.gossip.unwrap_or_default().settings_from_env());
+        if let Err(error) = self.parse_variables() {
+            self.first_error.get_or_insert(error);
+        }
+        self
+    }
+
     /// Starts the service, along with a node unless you supplied one. Returns as soon as the
     /// sockets are bound.
     ///
@@ -235,9 +289,15 @@ impl ServiceBuilder {
             return Err(error);
         }
         if let Some(node) = &self.node {
-            if self.gossip.is_some() {
-                let problem = "the node is already running; remove `gossip`";
+            if self.has_node_settings {
+                let problem =
+                    "the node is already running; remove `gossip` and the node's settings";
                 return Err(config("node", problem.to_owned()));
+            }
+            if self.needs_keys && !has_keys(node) {
+                let problem = "GRAPEVINE_KEY_FILE is set, but the node is already running without \
+                               encryption; call `settings_from_env` on its builder too";
+                return Err(config("key_file", problem.to_owned()));
             }
             return Service::start(self.config, node);
         }
@@ -255,6 +315,30 @@ impl ServiceBuilder {
         let bound = Service::bind(&self.config)?;
         let node = gossip.start()?;
         Service::start_bound(self.config, bound, &node)
+    }
+
+    fn parse_variables(&mut self) -> Result<(), Error> {
+        self.needs_keys = read_variable("key_file")?.is_some();
+        for Field { setting, .. } in SERVICE {
+            if let Some(text) = read_variable(setting.name)? {
+                self.parse_setting(setting.name, &text)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn parse_setting(&mut self, name: &str, text: &str) -> Result<(), Error> {
+        let field = Field::named(SERVICE, name)?;
+        let values = field.setting.values(text)?;
+        match name {
+            "pin" => self.config.pins.clear(),
+            "client" if !values.is_empty() => self.config.clients.clear(),
+            _ => {}
+        }
+        for value in values {
+            field.set(&mut self.config, value)?;
+        }
+        Ok(())
     }
 
     fn pattern(&mut self, setting: &'static str, pattern: impl IntoPattern) -> Option<Pattern> {
@@ -295,4 +379,14 @@ pub fn port_above(mut listen: SocketAddr) -> Result<SocketAddr, Error> {
     };
     listen.set_port(port);
     Ok(listen)
+}
+
+#[cfg(feature = "encryption")]
+fn has_keys(node: &Node) -> bool {
+    node.security().keyring().is_some()
+}
+
+#[cfg(not(feature = "encryption"))]
+fn has_keys(_: &Node) -> bool {
+    false
 }

@@ -59,6 +59,7 @@ mod error;
 mod pattern;
 mod message;
 mod config;
+mod settings;
 mod stats;
 mod outliers;
 mod work;
@@ -94,6 +95,7 @@ pub use handle::Service;
 pub use inbox::{Inbox, InboxError};
 pub use message::{CallMessage, IntoMessage, Message, message, typed_message};
 pub use pattern::{IntoPattern, Pattern, PatternError};
+pub use settings::SERVICE;
 pub use stats::{Latency, ProviderStats, ServiceStats};
 #[doc(hidden)]
 pub use work::Permit;

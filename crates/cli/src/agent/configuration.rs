@@ -13,7 +13,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
 use grapevine_cluster::Value;
 use grapevine_embed::entry_from_text;
-use grapevine_embed::settings::{Setting, Settings};
+use grapevine_embed::settings::Settings;
 use grapevine_service::json::parse_typed;
 use toml::de::{DeTable, DeValue};
 
@@ -107,7 +107,7 @@ impl Configuration {
             }
         }
         // An empty variable counts as not set. An empty option is probably a mistake in a script.
-        for id in Setting::ALL.iter().map(|setting| setting.name.replace('.', "_")) {
+        for id in Settings::all().map(|setting| setting.name.replace('.', "_")) {
             let is_empty = given.get_raw(&id).into_iter().flatten().any(|text| text.is_empty());
             if is_empty && given.value_source(&id) == Some(ValueSource::CommandLine) {
                 let option = id.replace('_', "-");

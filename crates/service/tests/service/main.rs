@@ -38,6 +38,7 @@ mod outliers;
 mod repeats;
 mod reserved;
 mod routing;
+mod settings;
 mod sharding;
 mod stats;
 mod stopping;

@@ -1,0 +1,67 @@
+//! A service's settings as text, for its builder, the agent and the bindings.
+
+use grapevine_cluster::setting_fields;
+use grapevine_cluster::settings::{ADDRESS, BOOLEAN, COUNT, DURATION, Field, Syntax};
+use grapevine_cluster::support::check_host;
+
+use crate::config::ServiceConfig;
+use crate::pattern::Pattern;
+
+/// A service's settings. Not public API.
+#[doc(hidden)]
+pub const SERVICE: &[Field<ServiceConfig>] = setting_fields! {
+    "listen", ADDRESS => listen,
+        "Accept calls from other members at this TCP address. Port 0 picks a free port.";
+    "service.advertise", ADDRESS => advertise,
+        "The address that other members send calls to, if it differs from `listen`. When \
+         listening on all interfaces, the default is the node's advertised IP address.";
+    "listen_plain", ADDRESS => listen_plain,
+        "Accept unencrypted calls at this TCP address, even if encryption is on. This is for \
+         callers outside the cluster, such as Seneca services. Prefer an address that only \
+         this host can reach.";
+    "pin", PINS => pins,
+        "Accept only remote calls that match this pattern, such as role:api.";
+    "client", CLIENTS => clients,
+        "Send matching calls to a service outside the cluster, such as a Seneca service.";
+    "service.timeout", DURATION => timeout,
+        "The default timeout for calls, 1ms to 24h.";
+    "service.prefer_zone", BOOLEAN => prefer_zone,
+        "Send calls to providers in this node's `zone`, as long as one of them is working.";
+    "service.workers", COUNT => workers,
+        "The maximum number of concurrent calls per action, 1 to 1024.";
+    "service.queue", COUNT => queue,
+        "The maximum number of calls per action that can wait for a worker, 1 to 1048576.";
+    "service.message_bytes", COUNT => message_bytes,
+        "The maximum message size in bytes, 1 KiB to 1 GiB.";
+    "service.buffered_bytes", COUNT => buffered_bytes,
+        "The memory budget for messages in bytes, four times `service.message_bytes` to 1 TiB.";
+    "service.connections", COUNT => connections,
+        "The maximum number of incoming connections, 1 to 65536.";
+    "service.connect_timeout", DURATION => connect_timeout,
+        "The timeout for opening a connection, 1ms to 1min.";
+};
+
+const PINS: Syntax<Vec<Pattern>> = Syntax {
+    form: "PATTERN",
+    parse: |pins, text| {
+        pins.push(pattern(text)?);
+        Ok(())
+    },
+    show: |_| None,
+};
+const CLIENTS: Syntax<Vec<(String, Pattern)>> = Syntax {
+    form: "HOST:PORT=PATTERN",
+    parse: |clients, text| {
+        let advice = "write HOST:PORT=PATTERN, like 10.0.0.7:10201=role:api";
+        let (addr, pin) =
+            text.split_once('=').ok_or_else(|| format!("{text}: missing `=`; {advice}"))?;
+        check_host(addr.trim())?;
+        clients.push((addr.trim().to_owned(), pattern(pin)?));
+        Ok(())
+    },
+    show: |_| None,
+};
+
+fn pattern(text: &str) -> Result<Pattern, String> {
+    text.trim().parse().map_err(|error| format!("{text}: {error}"))
+}
