@@ -199,6 +199,7 @@ fn check_default(control: &Path) -> io::Result<()> {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
     use std::os::unix::net::UnixListener;
+    use std::time::{Duration, Instant};
 
     use super::*;
 
@@ -227,6 +228,12 @@ mod tests {
         let agent = UnixListener::bind(&own).unwrap();
         assert_eq!(or_of_the_service(own.clone(), &service), own);
         drop(agent);
+        // A child that another test is starting holds a copy of the listener until its exec.
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while UnixStream::connect(&own).is_ok() {
+            assert!(Instant::now() < deadline, "the socket is still open");
+            std::thread::sleep(Duration::from_millis(10));
+        }
         assert!(own.exists());
         assert_eq!(or_of_the_service(own, &service), service);
     }

@@ -13,6 +13,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::harness::agent::{agent_command, free_address};
+use crate::harness::closing::stale_socket;
 use crate::harness::{Agent, Conversation, Ended, Process, program, run, skip, until};
 
 /// Starts an agent that is expected to fail, and checks that it leaves no control socket behind.
@@ -173,8 +174,7 @@ fn second_agent_on_a_socket_is_refused() {
 fn one_of_many_agents_gets_the_socket() {
     let folder = TempDir::new().unwrap();
     let control = folder.path().join("control");
-    // The socket of a crashed agent.
-    drop(UnixListener::bind(&control).unwrap());
+    stale_socket(&control);
     let mut agents: Vec<Process> = (0..8)
         .map(|_| Process::start(agent_command(&["--json"]).arg("--control").arg(&control)))
         .collect();

@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::agent::{agent_command, agent_command_within, free_address};
+use crate::harness::closing::{close_reader, closed_pipe};
 use crate::harness::{
     Agent, Conversation, Ended, Process, all_alive, has, program, run, skip, until,
 };
@@ -158,12 +159,9 @@ fn agent_continues_without_standard_output() {
     for args in [&["--json"][..], &[]] {
         let watching = Agent::start(&[]);
         let control = watching.folder.path().join("other");
-        let (reader, writer) = pipe().unwrap();
         let mut command = agent_command(&["--seed", &watching.peer]);
         let mut process =
-            Process::start(command.args(args).arg("--control").arg(&control).stdout(writer));
-        drop(command);
-        drop(reader);
+            Process::start(command.args(args).arg("--control").arg(&control).stdout(closed_pipe()));
         until("it serves", || UnixStream::connect(&control).is_ok());
         let mut talk = Conversation::over_socket(&control);
         for n in 0..10 {
@@ -186,10 +184,9 @@ fn agent_leaves_when_its_program_stops_reading() {
     let mut watching = Agent::start(&[]);
     let (reader, writer) = pipe().unwrap();
     let mut command = agent_command(&["--seed", &watching.peer, "--stdio"]);
-    let process = Process::start(command.stdout(writer));
-    drop(command);
+    let process = Process::start(command.stdout(writer.try_clone().unwrap()));
     let peer = watching.stdio.event(json!({"event": "peer_alive"}))["peer"].clone();
-    drop(reader);
+    close_reader(reader, &writer);
     // The agent notices the closed pipe when it writes an event.
     watching.connect().done(json!({"do": "set", "key": "a", "value": 1}));
     watching.stdio.event(json!({"event": "peer_left", "peer": peer}));
@@ -198,14 +195,12 @@ fn agent_leaves_when_its_program_stops_reading() {
 
 #[test]
 fn agent_continues_without_standard_error() {
-    let (reader, writer) = pipe().unwrap();
     let folder = tempfile::TempDir::new().unwrap();
     let control = folder.path().join("control");
     let mut command = agent_command(&["--json"]);
     let process = Process::start(
-        command.arg("--control").arg(&control).stderr(writer).env("RUST_LOG", "trace"),
+        command.arg("--control").arg(&control).stderr(closed_pipe()).env("RUST_LOG", "trace"),
     );
-    drop((command, reader));
     until("it serves", || UnixStream::connect(&control).is_ok());
     let mut talk = Conversation::over_socket(&control);
     talk.done(json!({"do": "set", "key": "a", "value": 1}));

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::harness::agent::{free_address, free_port};
+use crate::harness::agent::free_address;
+use crate::harness::closing::free_port;
 use crate::harness::{Agent, Process, all_alive, program, run};
 
 const NOBODY: &str = "127.0.0.1:1";

@@ -11,6 +11,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::harness::closing::closed_pipe;
 use crate::harness::{Agent, Conversation, Process, all_alive, program, run, skip_without, until};
 
 const COMMANDS: &[&str] = &[
@@ -160,10 +161,7 @@ fn closed_output_is_not_a_failure() {
     ];
     let mut talk = agent.connect();
     for args in commands {
-        let (reader, writer) = pipe().unwrap();
-        let mut command = program(args);
-        let mut process = Process::start(command.stdout(writer));
-        drop((command, reader));
+        let mut process = Process::start(program(args).stdout(closed_pipe()));
         let mut value = 0;
         until("it ends", || {
             value += 1;
@@ -174,10 +172,8 @@ fn closed_output_is_not_a_failure() {
         assert_eq!((ended.status, &*ended.err), (Some(0), ""), "{args:?}");
     }
     // The exit status is the same if standard error is closed.
-    let (reader, writer) = pipe().unwrap();
     let mut command = program(&["get", "nothing", "--control", control]);
-    let process = Process::start(command.stderr(writer));
-    drop((command, reader));
+    let process = Process::start(command.stderr(closed_pipe()));
     assert_eq!(process.end().status, Some(1));
 }
 
@@ -185,11 +181,8 @@ fn closed_output_is_not_a_failure() {
 fn closed_output_does_not_hide_a_failed_handler() {
     let agent = Agent::start(&["--serve", "a:1=exit 3"]);
     for name in ["act", "act-all"] {
-        let (reader, writer) = pipe().unwrap();
-        drop(reader);
         let mut command = program(&[name, "a:1", "--control", agent.control.to_str().unwrap()]);
-        let process = Process::start(command.stdout(writer));
-        drop(command);
+        let process = Process::start(command.stdout(closed_pipe()));
         assert_eq!(process.end().status, Some(1), "{name}");
     }
 }

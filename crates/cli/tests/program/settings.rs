@@ -8,7 +8,8 @@ use std::process::Command;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::harness::agent::{free_address, free_port};
+use crate::harness::agent::free_address;
+use crate::harness::closing::free_port;
 use crate::harness::{Agent, Conversation, Ended, Process, has, program, reserved, until};
 
 fn start_in(environment: &[(&str, &str)], args: &[&str]) -> Agent {

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{Host, is_same_set, says};
+use crate::harness::closing::free_tcp_address;
 use crate::harness::{LONG, Process, lines, quoted, skip_without, until};
 
 const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/recipes");
@@ -39,7 +40,7 @@ fn nginx_loses_no_request_and_reloads_only_for_real_changes() {
         .map(|(key, value)| balancer.start(&["announce", key, value]));
     balancer.finds("service/web/typo", &["db:80"]);
 
-    let address = free_tcp_address();
+    let address = free_tcp_address().to_string();
     let site = recipe("nginx-site.conf").replace("listen 8080", &format!("listen {address}"));
     let nginx = Nginx::start("", &site);
     let upstream = nginx.folder.path().join("upstreams/web/servers.conf");
@@ -161,7 +162,7 @@ fn prometheus_discovers_and_scrapes_every_member() {
     let _watcher = monitor.start(&["watch", "metrics/grapevine/", "--exec", &command]);
     let configuration = recipe("prometheus.yml").replace("15s", "1s");
     fs::write(monitor.file("prometheus.yml"), configuration).unwrap();
-    let address = free_tcp_address();
+    let address = free_tcp_address().to_string();
     let mut prometheus = Command::new("prometheus");
     prometheus.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
     prometheus.args(["--web.listen-address", &address]).current_dir(monitor.folder.path());
@@ -200,7 +201,7 @@ fn dnsmasq_resolves_exactly_the_announced_addresses() {
     let directory = folder.path().to_str().unwrap();
     let configuration = recipe("dnsmasq.conf").replace("/var/lib/grapevine-dns", directory);
     fs::write(host.file("dnsmasq.conf"), configuration).unwrap();
-    let address = free_tcp_address();
+    let address = free_tcp_address().to_string();
     let (_, port) = address.split_once(':').unwrap();
     // If root starts dnsmasq, it switches to the user `nobody`.
     let mut dnsmasq = Command::new("dnsmasq");
@@ -280,7 +281,7 @@ struct Backend {
 impl Backend {
     fn start(name: &str, seed: &Host) -> Backend {
         let host = Host::running(name, Some(seed));
-        let address = free_tcp_address();
+        let address = free_tcp_address().to_string();
         let site = format!("server {{ listen {address}; return 200 {name}; }}");
         let server = Nginx::start("master_process off;", &site);
         let check = format!("curl -fsS http://{address}/");
@@ -371,10 +372,6 @@ impl Load {
 
 fn recipe(name: &str) -> String {
     fs::read_to_string(Path::new(RECIPES).join(name)).unwrap()
-}
-
-fn free_tcp_address() -> String {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
 }
 
 /// Returns the body of a response with status 200.

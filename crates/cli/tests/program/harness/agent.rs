@@ -11,6 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use super::closing::free_port;
 use super::process::program_within;
 use super::{Conversation, Ended, Process, program, run, skip, until};
 
@@ -199,11 +200,6 @@ pub fn agent_command_within(outer: &[&str], args: &[&str]) -> Command {
         }
     }
     command
-}
-
-/// A port that is free at the moment. Another test may get it next, so prefer `free_address`.
-pub fn free_port() -> u16 {
-    UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 /// An address that stays free, for an agent that starts later or restarts.

@@ -2,6 +2,7 @@
 //! with them.
 
 pub mod agent;
+pub mod closing;
 pub mod conversation;
 #[path = "../../../../../tests/common/memory.rs"]
 pub mod memory;
