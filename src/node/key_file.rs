@@ -46,8 +46,9 @@ impl KeyFile {
 impl Builder {
     /// Enables encryption with the keys in a [key file](KeyFile).
     ///
-    /// The node checks the file every second and follows its changes, so you can rotate keys without
-    /// a restart. If the file becomes invalid, the node keeps its current keys and logs a warning.
+    /// The node checks the file every second and follows its changes, so you can rotate keys
+    /// without a restart. If the file becomes invalid, the node keeps its current keys and logs a
+    /// warning.
     #[must_use]
     pub fn key_file(self, path: impl Into<PathBuf>) -> Self {
         let file = absolute(KeyFile::new(path));

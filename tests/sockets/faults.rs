@@ -242,7 +242,7 @@ fn a_panic_in_a_thread_stops_the_node_and_is_reported() {
         };
         assert!(matches!(stopped, Event::Stopped { panicked, .. } if panicked == Some(name)));
         assert!(
-            matches!(node.ensure_running(), Err(Error::ThreadPanicked { thread: panicked, .. }) if panicked == name)
+            matches!(node.ensure_running(), Err(Error::ThreadPanicked { thread, .. }) if thread == name)
         );
         assert!(matches!(node.set("a", 1), Err(Error::ThreadPanicked { .. })));
         assert!(matches!(node.leave(LONG), Err(Error::ThreadPanicked { .. })));

@@ -41,7 +41,8 @@ const OWNER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Each member may hold this many items, so choose it by their size.
 const MAX_ENTRIES: usize = 100_000;
 
-/// What you cache. For bytes, use a `grapevine_cluster::Value`, or calls send them as a list of numbers.
+/// What you cache. For bytes, use a `grapevine_cluster::Value`, or calls send them as a list of
+/// numbers.
 pub type Item = Option<String>;
 type Load = dyn Fn(&str) -> io::Result<Item> + Send + Sync;
 

@@ -287,8 +287,8 @@ impl Service {
     /// `addr` is `HOST:PORT`.
     ///
     /// # Errors
-    /// Returns [`Error::Config`] if the address is invalid, [`Error::InvalidPattern`] if the pin is,
-    /// and [`Error::Stopped`] if the service is closed.
+    /// Returns [`Error::Config`] if the address is invalid, [`Error::InvalidPattern`] if the pin
+    /// is, and [`Error::Stopped`] if the service is closed.
     pub fn client(&self, addr: &str, pin: impl IntoPattern) -> Result<(), Error> {
         let pin = pin.into_pattern()?;
         ServiceConfig { clients: vec![(addr.to_owned(), pin.clone())], ..ServiceConfig::default() }

@@ -238,6 +238,7 @@ impl<T: Serialize> IntoMessage for (&str, T) {
 ///
 /// # Errors
 /// Returns [`ActError::InvalidMessage`] if the pattern or the data is invalid.
+#[doc(hidden)]
 pub fn message(pattern: &str, data: Option<&str>) -> Result<CallMessage, ActError> {
     combine(pattern, data, text::parse)
 }

@@ -81,8 +81,8 @@ impl Intruder for Recorder {
     }
 }
 
-/// Hands a [tapped](grapevine_cluster::internals::Engine::tapped) recording to the receivers that are still
-/// running, in its order and from the original addresses.
+/// Hands a [tapped](grapevine_cluster::internals::Engine::tapped) recording to the receivers that
+/// are still running, in its order and from the original addresses.
 pub fn replay(sim: &Sim, recording: &[(PeerAddr, SocketAddr, Vec<u8>)]) {
     for (from, to, datagram) in recording {
         let _ = sim.engine().inject((*to).into(), from.socket_addr(), datagram);

@@ -256,7 +256,7 @@ impl Map {
         self.stale > self.replaced_later
     }
 
-    /// When [`Map::expire_next`] next has work to do.
+    /// When `expire_next` next has work to do.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.by_deadline.first_key().map(|(deadline, _)| *deadline)
     }

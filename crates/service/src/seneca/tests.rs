@@ -308,7 +308,7 @@ proptest! {
             .collect();
         let text = line.to_string();
         if let Ok(request) = Request::read(text.as_bytes(), INSTANCE) {
-            let _ = request.message().map(|message| request.metadata(&message, &budget()).map(drop));
+            let _ = request.message().map(|fields| request.metadata(&fields, &budget()).map(drop));
             let line = answer(&request.envelope.head(INSTANCE, 1), 2, &Ok("null".to_owned()));
             parsed(&line);
         }

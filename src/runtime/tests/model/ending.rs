@@ -59,28 +59,27 @@ fn node_ends_once_if_several_threads_end_it() {
         let reader = spawn(move || until_the_end(&events));
         let (stopper, leaver, waiter, setter) =
             (node.clone(), node.clone(), node.clone(), node.clone());
-        let threads =
-            [
-                spawn(move || {
-                    stopper.stop();
-                    assert_eq!(node_threads(), [""; 0], "`stop` waits for the threads");
-                    assert!(matches!(stopper.ensure_running(), Err(Error::Stopped)));
-                    assert!(matches!(stopper.set("late", &1), Err(Error::Stopped)));
-                }),
-                spawn(move || match leaver.leave(secs(1)) {
-                    Ok(()) => assert_eq!(node_threads(), [""; 0]),
-                    Err(other) => assert!(matches!(other, Error::Stopped)),
-                }),
-                spawn(move || {
-                    assert!(!waiter.wait_until(Duration::MAX, |node| {
-                        node.value(node.addr(), "never").is_some()
-                    }))
-                }),
-                spawn(move || match setter.set("key", &1) {
-                    Ok(version) => assert_eq!(version, 2),
-                    Err(other) => assert!(matches!(other, Error::Stopped)),
-                }),
-            ];
+        let threads = [
+            spawn(move || {
+                stopper.stop();
+                assert_eq!(node_threads(), [""; 0], "`stop` waits for the threads");
+                assert!(matches!(stopper.ensure_running(), Err(Error::Stopped)));
+                assert!(matches!(stopper.set("late", &1), Err(Error::Stopped)));
+            }),
+            spawn(move || match leaver.leave(secs(1)) {
+                Ok(()) => assert_eq!(node_threads(), [""; 0]),
+                Err(other) => assert!(matches!(other, Error::Stopped)),
+            }),
+            spawn(move || {
+                assert!(!waiter.wait_until(Duration::MAX, |node| {
+                    node.value(node.addr(), "never").is_some()
+                }))
+            }),
+            spawn(move || match setter.set("key", &1) {
+                Ok(version) => assert_eq!(version, 2),
+                Err(other) => assert!(matches!(other, Error::Stopped)),
+            }),
+        ];
         drop(node);
         for thread in threads {
             thread.join().unwrap();
@@ -159,7 +158,7 @@ fn panic_in_a_thread_stops_the_node_and_is_reported() {
             let ended_at = elapsed();
             assert_eq!(events.recv(), None);
             assert!(
-                matches!(node.ensure_running(), Err(Error::ThreadPanicked { thread: name }) if name == reported)
+                matches!(node.ensure_running(), Err(Error::ThreadPanicked { thread }) if thread == reported)
             );
             assert!(matches!(node.set("a", &1), Err(Error::ThreadPanicked { .. })));
             assert!(matches!(node.leave(secs(1)), Err(Error::ThreadPanicked { .. })));

@@ -23,7 +23,7 @@ fn link_that_was_slow_is_used_at_full_speed() {
         sim.set_links(writer.addr(), Link::UNLIMITED, Link::UNLIMITED);
         // In every other run, small changes keep the paths in use.
         for step in 0..18 {
-            writer.set("load", (step * (seed % 2))).unwrap();
+            writer.set("load", step * (seed % 2)).unwrap();
             sim.run_for(secs(10));
         }
         let time = time_to_spread(sim, &nodes, writer, 60_000);

@@ -257,9 +257,8 @@ fn subscribers_are_bounded() {
     assert_eq!(stalled.take_queued().count(), 10);
     let missed = sim.statistics().events_missed;
     assert_eq!(stalled.readable().try_recv(), Ok(()));
-    assert!(
-        matches!(stalled.try_recv(), Ok(grapevine_cluster::Event::Missed { count, .. }) if count == missed)
-    );
+    let first = stalled.try_recv();
+    assert!(matches!(first, Ok(grapevine_cluster::Event::Missed { count, .. }) if count == missed));
     let snapshot = sim.snapshot(nodes[1]).unwrap();
     assert_eq!(snapshot.peers[&nodes[2]].entries.len(), 20);
 }
