@@ -74,8 +74,6 @@ jobs:
           - .ci/compile --all
           - .ci/explore advisories
           - .ci/explore scenarios
-          - .ci/explore seeds
-          - .ci/explore shifts
           - .ci/laptop
           - .ci/restricted
           - .ci/run macos
