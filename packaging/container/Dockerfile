@@ -30,7 +30,7 @@ RUN cargo install --path crates/cli --profile small --locked --root /grapevine
 
 FROM debian:bookworm-slim
 COPY --from=build /grapevine/bin/grapevine /usr/local/bin/
-COPY LICENSE-* /usr/share/doc/grapevine/
+COPY LICENSE-* packaging/LICENSE-THIRD-PARTY /usr/share/doc/grapevine/
 # Docker and OpenShift put arbitrary users, as in `--user 1000`, in the root group.
 RUN install -d -m 775 -o nobody -g root /run/grapevine /var/lib/grapevine
 USER nobody
