@@ -168,7 +168,8 @@ typedef struct gv_call {
 
 /* --- Errors and memory --- */
 
-/* Returns this thread's last error message, which stays valid until the thread's next error. */
+/* Returns this thread's last error message, which stays valid until the thread's next error. It is
+ * empty in atexit handlers and in destructors that run at exit, so check return values there. */
 const char *gv_error(void);
 
 /* Returns this thread's last error code, such as "map_full", "stopped" or "act_not_found". */

@@ -68,9 +68,10 @@ use crate::sync::{self, Mutex};
 /// `Node` is cheap to clone and can be shared between threads; all clones refer to the same node.
 /// When the last handle is dropped, the node leaves the cluster. It waits for about two seconds if
 /// nobody answers, but longer while peers are still fetching its data, and then for as long as
-/// its last save takes. That doesn't happen if another thread still holds a handle when `main`
-/// returns, so call [`Node::leave`] in that case, or if you need a time limit. During a panic and
-/// in a simulation, a dropped node just stops, and its peers report it as failed.
+/// its last save takes. That doesn't happen if the node is in a `static`, which is never dropped,
+/// or if another thread still holds a handle when `main` returns. Call [`Node::leave`] in those
+/// cases, or if you need a time limit. During a panic and in a simulation, a dropped node just
+/// stops, and its peers report it as failed.
 ///
 /// ```
 /// use grapevine_cluster::Node;

@@ -7,6 +7,8 @@
 //! produces the same run on every 64-bit machine, which is why a simulation refuses to be used by
 //! [a second thread](Sim#panics).
 //!
+//! This module is provisional: its API may change in 0.2, and a seed's run in any release.
+//!
 //! ```
 //! use grapevine_cluster::sim::Sim;
 //! use grapevine_cluster::{Change, Node};

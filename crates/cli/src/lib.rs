@@ -1,7 +1,7 @@
 //! The `grapevine` CLI, which runs an agent in the foreground or sends commands to a running agent.
 //!
-//! It uses only the library's public API. `protocol` formats machine-readable output, while `plain`
-//! and `table` format output for people.
+//! Besides the libraries' public API, it uses hidden items, so it depends on their exact versions.
+//! `protocol` formats machine-readable output, while `plain` and `table` format output for people.
 //!
 //! This crate is a library only so that the Python package can bundle the CLI. Its two functions
 //! may change in any release.

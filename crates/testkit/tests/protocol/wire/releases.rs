@@ -1,7 +1,7 @@
-//! Every version understands the datagrams and the data directories of all released ones.
+//! This version understands the datagrams and the data directories of the previous release.
 //!
-//! `recorded/` has a file for each release. Never change one. To record a new release:
-//! `cargo test --test protocol -- --ignored record_this_version`.
+//! `recorded/` has a file for each release that it supports. Never change one. To record a new
+//! release: `cargo test --test protocol -- --ignored record_this_version`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
