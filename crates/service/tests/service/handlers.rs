@@ -143,7 +143,7 @@ fn a_service_has_1024_actions_at_most() {
     for n in 0..1_024 {
         provider.add(json!({"n": n}), move |_: Value| Ok(json!({"by": "first", "n": n}))).unwrap();
     }
-    assert!(matches!(provider.add("n:1024", |_: Value| Ok(())), Err(Error::Config { .. })));
+    assert!(matches!(provider.add("n:1024", |_: Value| Ok(())), Err(Error::TooManyActions { .. })));
     assert!(matches!(provider.act::<Value>("n:1024"), Err(ActError::NotFound { .. })));
     finds_offers(&caller, "n:1023", 1);
     assert_eq!(caller.act::<Value>("n:1023").unwrap()["n"], 1_023);
@@ -165,7 +165,7 @@ fn an_action_that_exceeds_the_limits_of_advertisements_is_refused() {
     let (caller, provider) = caller_and_provider(pinned("n", ""));
     let added = (0..100).take_while(|n| provider.add(json!({"n": n}), by_n).is_ok());
     assert_eq!(added.count(), 8);
-    assert!(matches!(provider.add("n:8", by_n), Err(Error::Config { .. })));
+    assert!(matches!(provider.add("n:8", by_n), Err(Error::TooManyActions { .. })));
     assert!(
         matches!(provider.act::<Value>("n:8,x:1"), Err(ActError::NotFound { .. })),
         "it was not registered"
