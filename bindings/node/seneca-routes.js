@@ -77,6 +77,13 @@ class Routes {
     return !own || best.beats(own.pattern) ? best : undefined
   }
 
+  /** Whether only more general versions of `remote` can get the message if it is withdrawn. */
+  fallsBackWithin(remote, msg, local) {
+    const own = local && this.#local.get(local.pattern)
+    const matching = this.#offeredIndex.matching(msg).concat(own?.pattern ?? [])
+    return matching.every((pattern) => pattern.covers(remote))
+  }
+
   /**
    * The `remote` pattern, if any, that gets a message from the client with this pin, and the
    * patterns that the call must `skip`. It never goes to this process or its replicas. If it

@@ -412,7 +412,7 @@ class Member {
     const seneca = this.#seneca.delegate({ closing$: true })
     seneca[INCOMING] = { call, sender: seneca, received: message, route: this.#routeOf(event) }
     // An entity makes its own calls through this delegate, and those are routed as usual.
-    const nested = seneca.make$ ? seneca.delegate({ tx$: transaction }) : seneca
+    const nested = seneca.make$ ? apartFrom(seneca, call).delegate({ tx$: transaction }) : seneca
     const msg = { ...reviveEntities(nested, clean(message)), ...options }
     starting = { call, done }
     try {
@@ -519,7 +519,8 @@ class Member {
   #choose(seneca, msg, local) {
     if (Object.hasOwn(seneca, INCOMING))
       return this.#routes.actionFor(seneca[INCOMING].route, msg, local)
-    if (staysLocal(seneca, msg, local?.pattern && local.raw)) return local
+    // In a nested call, it may be the caller's data that matches one of Seneca's own actions.
+    if (staysLocal(seneca, msg, !isNested(seneca) && local?.pattern && local.raw)) return local
     if (this.#internals.declaredPins(msg).length > 0) return this.#asDeclared(local, msg)
     const remote = this.#routes.remoteFor(msg, local)
     if (local && !remote) this.#warnIfDiverted(local)
@@ -528,8 +529,8 @@ class Member {
     const like = remote ? { pattern: remote.name } : (local ?? { pattern: '' })
     const route = (message) => failOnError(this.#route(local, message), message)
     // @seneca/gateway allows a message by this field, so it is empty while the route can change.
-    const msgcanon = remote && !this.#awaitsCluster ? { ...remote.fields } : {}
-    return { ...this.#internals.define(like, route), msgcanon }
+    const isSure = remote && !this.#awaitsCluster && this.#routes.fallsBackWithin(remote, msg, local)
+    return { ...this.#internals.define(like, route), msgcanon: isSure ? { ...remote.fields } : {} }
   }
 
   /** Keeps @seneca/gateway from allowing a message by a client's pin if it may end up elsewhere. */
@@ -792,7 +793,16 @@ function parentOf(seneca) {
  */
 function staysLocal(seneca, msg, pattern) {
   if (isMarkedLocal(seneca, msg)) return true
-  return pattern ? isBuiltIn(pattern) : isBuiltIn(msg) && !seneca[INCOMING] && !currentCall()
+  return pattern ? isBuiltIn(pattern) : isBuiltIn(msg) && !isNested(seneca)
+}
+
+function isNested(seneca) {
+  return Boolean(seneca[INCOMING] ?? currentCall())
+}
+
+/** A delegate whose messages are nested in an incoming call, rather than its priors. */
+function apartFrom(sender, call) {
+  return Object.assign(sender.delegate(), { [INCOMING]: { call } })
 }
 
 /** Splits a message for the `next` pattern, so that the data of an incoming call remains data. */

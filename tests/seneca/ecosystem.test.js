@@ -127,3 +127,42 @@ test("a local action under a client's pin is allowed by its own pattern only", a
   assert.equal(await ask({ role: 'shop', cmd: 'order' }), 'order')
   assert.equal(await ask({ role: 'shop', cmd: 'reset', get: 'price' }), 'not-allowed')
 })
+
+test('the allow list refuses a message that would fall back on an unrelated action', async () => {
+  const server = await member({ pin: 'role:math' }, ACTIONS)
+  const { instance } = await member({ seeds: [server.addr], wait: 2 * TIMEOUT_MS }, { 'secret:read': () => ({ by: 'secret' }) })
+  const ask = await gateway(instance, { 'role:math,cmd:sum': true })
+  await act(instance, 'role:math,cmd:sum')
+  assert.equal(await ask({ role: 'math', cmd: 'sum' }), 'sum')
+  await close(server.instance)
+  assert.equal(await ask({ role: 'math', cmd: 'sum', secret: 'read' }), 'not-allowed')
+})
+
+test("extra keys don't get past the allow list to an action that only the agent knows", async (t) => {
+  const server = await member({ pin: 'role:math' }, ACTIONS)
+  const control = join(folder, 'unpublished')
+  await startAgent('--seed', server.addr, '--control', control)
+  const worker = await Gossip.attach({ control })
+  t.after(() => worker.close())
+  await worker.serve('admin:reset', () => ({ by: 'reset' }))
+  const app = seneca()
+  await Gossip(app).start({ control, wait: TIMEOUT_MS })
+  const ask = await gateway(app, { 'role:math,cmd:sum': true })
+  await act(app, 'role:math,cmd:sum')
+  assert.equal(await ask({ role: 'math', cmd: 'sum', admin: 'reset' }), 'sum')
+})
+
+test("an entity's own call isn't restricted by the data that it came with", async (t) => {
+  const stores = { 'sys:entity,cmd:save': () => ({ by: 'general' }), 'sys:entity,cmd:save,name:order': () => ({ by: 'orders' }) }
+  const store = await member({ pin: 'sys:entity' }, stores)
+  const shop = seneca()
+  const joining = Gossip(shop)
+  withEntities(shop.client({ type: 'grapevine', pin: 'sys:entity' }), { mem_store: false })
+  shop.add('cmd:order', ({ item }, reply) => item.save$((error, saved) => reply(error, { by: saved?.by })))
+  await joining.start({ pin: 'cmd:order', seeds: [store.addr], args: FAST })
+  const caller = await Gossip.start({ seed: store.addr })
+  t.after(() => caller.close())
+  await caller.waitFor('cmd:order', { timeout: TIMEOUT_MS })
+  await until('the stores are known', () => Object.keys(stores).every((pattern) => shop.has(pattern)))
+  assert.deepEqual(await caller.act('cmd:order', { item: { entity$: '-/-/order' }, name: 'Ann' }), { by: 'orders' })
+})

@@ -430,6 +430,19 @@ test("a caller's data neither keeps a nested call local nor restricts it", async
     assert.deepEqual(await caller.act('cmd:order', { sys: 'seneca', kind: 'book', via }), ['remote'])
 })
 
+test("a caller's data doesn't turn a nested call into one of Seneca's own", async (t) => {
+  const tickets = await member({ pin: 'role:ticket' }, { 'role:ticket,cmd:stats': () => ['remote'] })
+  const web = await member({ pin: 'role:web', seeds: [tickets.addr] })
+  web.instance.add('role:web', function ({ sys }, reply) {
+    this.act({ role: 'ticket', cmd: 'stats', sys }, reply)
+  })
+  const caller = await Gossip.start({ seed: tickets.addr })
+  t.after(() => caller.close())
+  await caller.waitFor('role:web', { timeout: TIMEOUT_MS })
+  await until('it is offered', () => web.instance.has('role:ticket,cmd:stats'))
+  assert.deepEqual(await caller.act('role:web', { sys: 'seneca' }), ['remote'])
+})
+
 test('data remains data if a hook cleans it up, and fails a rewrite that depends on it', async (t) => {
   const shop = await member({ pin: 'role:shop' }, { 'role:shop': () => ['order'], 'role:shop,admin:reset': () => ['reset'] })
   const setUp = (instance) => {

@@ -52,12 +52,16 @@ impl Route {
 impl Attempt {
     /// Returns `None` if nobody has an action for the message.
     pub(super) fn route(&self, fields: &Fields<'_>) -> Option<Route> {
-        let route = match &self.to {
-            Some(name) => self.route_to(name, fields),
+        match &self.to {
+            Some(name) => self.route_to(name, fields).filter(|it| self.may_answer(&it.pattern)),
             None => self.best_route(fields),
-        }?;
-        let is_better = |least| precedence(least, &route.pattern).is_lt();
-        if self.at_least.as_ref().is_some_and(is_better) { None } else { Some(route) }
+        }
+    }
+
+    /// A caller that has chosen a pattern may also have checked it, as a gateway's allow list does.
+    /// An unrelated pattern that the caller doesn't know of must not take its place.
+    fn may_answer(&self, pattern: &Pattern) -> bool {
+        self.at_least.as_ref().is_none_or(|least| pattern.is_within(least))
     }
 
     /// Returns the patterns that the local search skips because they have passed the call on.
@@ -83,8 +87,12 @@ impl Attempt {
         let skipped_here = self.skipped_here();
         let local = local
             .into_iter()
+            .filter(|(offered, _)| self.may_answer(offered))
             .find(|(_, own)| scope.includes(&own.pattern) && !skipped_here.contains(&own.pattern));
-        let remote = remote.into_iter().find(|(it, _)| scope.includes(it) && !passed.contains(it));
+        let remote = remote
+            .into_iter()
+            .filter(|(it, _)| self.may_answer(it))
+            .find(|(it, _)| scope.includes(it) && !passed.contains(it));
         match (local.map(Route::local), remote.map(Route::remote)) {
             (Some(local), Some(remote)) => {
                 Some(match precedence(&local.pattern, &remote.pattern) {
