@@ -191,8 +191,11 @@ impl Attempt {
             let outcome = self.wait(|| match place {
                 Place::Local(target) => self.try_here(target, &mut tried),
                 Place::Remote(offer) => {
-                    let unless_joining =
-                        route.has_replicas() && !offer.provider.is_among(&tried.joining);
+                    // If all replicas are joining, there may be no time to ask each of them.
+                    let time_left = self.deadline.saturating_duration_since(begun);
+                    let is_late = !tried.joining.is_empty() && time_left < self.timeout / 4 * 3;
+                    let has_refused = offer.provider.is_among(&tried.joining);
+                    let unless_joining = route.has_replicas() && !has_refused && !is_late;
                     let choice = Choice { pattern: &route.pattern, unless_joining };
                     let chosen = self.metadata.is_routed.then_some(choice);
                     self.try_provider(fields, &offer.provider, chosen, &mut tried)

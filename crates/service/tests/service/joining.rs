@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use grapevine_cluster::{Health, Limits};
-use grapevine_service::{ActError, Failure, Service};
+use grapevine_service::{ActError, Failure, Service, ServiceBuilder};
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Gate, LONG, by, calm, echo, finds_offers, first, join, server, until, with_others,
+    Gate, LONG, Relay, Way, by, calm, echo, finds_offers, first, join, server, until, with_others,
 };
 
 #[test]
@@ -48,18 +48,10 @@ fn local_action_does_not_answer_before_the_cluster_is_known() {
 fn joining_replicas_only_get_the_calls_that_nobody_else_takes() {
     let _others = with_others();
     let caller = first(Service::builder());
-    // The replicas can't finish their join, because they have no room for the shared keys.
-    let shared = caller.node().shared();
-    for key in 0..3 {
-        shared.set(&key.to_string(), "x".repeat(50_000).as_str()).unwrap();
-    }
+    fill_shared_keys(&caller);
     let healthy = join(&caller, server());
     healthy.wait_joined(LONG).unwrap();
-    let joining = [(); 2].map(|()| {
-        let mut limits = Limits::default();
-        limits.total_bytes = 120_000;
-        server().gossip(calm().limits(limits).seed(caller.node().addr())).start().unwrap()
-    });
+    let joining = [(); 2].map(|()| keep_joining(&caller, server()));
     for replica in &joining {
         for pattern in ["cmd:cold", "cmd:refused", "cmd:hung", "cmd:order"] {
             echo(replica, pattern, "joining");
@@ -88,4 +80,41 @@ fn joining_replicas_only_get_the_calls_that_nobody_else_takes() {
         gate.open();
     });
     assert!(joining.iter().all(|replica| replica.node().health() == Health::Joining));
+}
+
+#[test]
+fn call_stops_looking_for_a_replica_that_has_joined_before_it_runs_out_of_time() {
+    let _others = with_others();
+    let caller = first(Service::builder());
+    fill_shared_keys(&caller);
+    let replicas = [(); 5].map(|()| {
+        let relay = Relay::changing(|way, _, _| {
+            if way == Way::Back {
+                std::thread::sleep(Duration::from_secs(1));
+            }
+            true
+        });
+        let replica = keep_joining(&caller, server().advertise(relay.addr()));
+        relay.lead_to(replica.local_addr().unwrap());
+        echo(&replica, "cmd:cold", "joining");
+        (replica, relay)
+    });
+    finds_offers(&caller, "cmd:cold", replicas.len());
+    let answer = caller.call("cmd:cold").timeout(Duration::from_secs(12)).send().unwrap();
+    assert_eq!(by(&answer), "joining");
+    let asked = replicas.iter().filter(|(_, relay)| !relay.recorded().is_empty());
+    assert!(asked.count() < replicas.len());
+}
+
+fn fill_shared_keys(seed: &Service) {
+    for key in 0..3 {
+        seed.node().shared().set(&key.to_string(), "x".repeat(50_000)).unwrap();
+    }
+}
+
+/// Starts a service that can't finish its join, because it has no room for the shared keys.
+fn keep_joining(seed: &Service, settings: ServiceBuilder) -> Service {
+    let mut limits = Limits::default();
+    limits.total_bytes = 120_000;
+    settings.gossip(calm().limits(limits).seed(seed.node().addr())).start().unwrap()
 }
