@@ -324,8 +324,8 @@ impl Error {
     }
 
     /// Creates an [`Error::Encode`], for an implementation of [`IntoValue`](crate::IntoValue).
-    pub fn encode(problem: String) -> Error {
-        Error::Encode { problem }
+    pub fn encode(problem: impl Into<String>) -> Error {
+        Error::Encode { problem: problem.into() }
     }
 
     /// Adds the key to an [`Error::Decode`].

@@ -4,6 +4,7 @@
 //! text. A test checks docs/reference/SETTINGS.md against them.
 
 use std::env::{self, VarError};
+use std::ffi::OsStr;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -204,20 +205,51 @@ pub fn read_variable(setting: &'static str) -> Result<Option<String>, Error> {
     }
 }
 
-/// Whether an unknown variable, without its prefix, was probably meant to turn encryption on.
-pub fn suggests_encryption(name: &str) -> bool {
-    const HINTS: [&str; 8] = ["KEY", "CRYPT", "SECRET", "SECUR", "PSK", "TLS", "SSL", "PASS"];
-    let name = name.to_uppercase();
-    // Kubernetes derives variables from the names of services and ports, such as `grapevine-tls`.
-    let is_foreign = name.starts_with("TEST_")
-        || name.ends_with("SERVICE_HOST")
-        || name.split('_').any(|word| word == "PORT");
-    !is_foreign && HINTS.iter().any(|hint| name.contains(hint))
+/// Checks the variables that aren't among a builder's `known` settings. It refuses those that would
+/// leave a node without the seeds or the keys that they ask for.
+pub fn check_other_variables<'a>(known: impl Iterator<Item = &'a Setting>) -> Result<(), Error> {
+    let known: Vec<String> = known.map(|setting| suffix_of(setting.name)).collect();
+    for (variable, value) in env::vars_os() {
+        let variable = variable.to_string_lossy();
+        let Some(name) = variable.strip_prefix(PREFIX) else { continue };
+        let setting = match name {
+            "CONFIG" => "config",
+            "SEED_COMMAND" if !value.is_empty() => "seed_command",
+            _ => {
+                check_spelling(name, &value, &known).map_err(|it| Error::config("key_file", it))?;
+                continue;
+            }
+        };
+        let problem = format!("only the agent reads {variable}; unset it, and use other variables");
+        return Err(Error::Config { setting, problem });
+    }
+    Ok(())
 }
 
-/// Says what to do about a variable that [suggests encryption](suggests_encryption).
-pub fn misnamed_key_variable(name: &str) -> String {
-    format!("unknown variable {PREFIX}{name}; unset it, and use {PREFIX}KEY_FILE for encryption")
+/// Refuses an unknown variable that seems to ask for encryption, and warns about one that resembles
+/// a `known` one. The names lack their prefix.
+///
+/// Other unknown variables are fine. Kubernetes, for example, sets `GRAPEVINE_PORT` and
+/// `GRAPEVINE_SERVICE_HOST` if there is a service named `grapevine`.
+pub fn check_spelling(name: &str, value: &OsStr, known: &[String]) -> Result<(), String> {
+    if known.iter().any(|known| known == name) {
+        return Ok(());
+    }
+    if suggests_encryption(name) {
+        return Err(format!(
+            "unknown variable {PREFIX}{name}; unset it, and use {PREFIX}KEY_FILE for encryption"
+        ));
+    }
+    let similar = known.iter().filter(|known| resembles(name, known));
+    let suggestions: Vec<String> = similar.map(|known| format!("{PREFIX}{known}")).collect();
+    if !suggestions.is_empty() && !value.is_empty() {
+        log::warn!(
+            target: "grapevine",
+            "ignoring the unknown variable {PREFIX}{name}; did you mean {}?",
+            suggestions.join(" or ")
+        );
+    }
+    Ok(())
 }
 
 /// The error for seeds that are all blank, with which a node would start a cluster of its own.
@@ -281,7 +313,29 @@ const ENTRIES: Syntax<Config> = Syntax {
 };
 
 fn variable_of(setting: &str) -> String {
-    format!("{PREFIX}{}", setting.replace('.', "_").to_ascii_uppercase())
+    format!("{PREFIX}{}", suffix_of(setting))
+}
+
+fn suffix_of(setting: &str) -> String {
+    setting.replace('.', "_").to_ascii_uppercase()
+}
+
+fn suggests_encryption(name: &str) -> bool {
+    const HINTS: [&str; 8] = ["KEY", "CRYPT", "SECRET", "SECUR", "PSK", "TLS", "SSL", "PASS"];
+    let name = name.to_uppercase();
+    // Kubernetes derives variables from the names of services and ports, such as `grapevine-tls`.
+    let is_foreign = name.starts_with("TEST_")
+        || name.ends_with("SERVICE_HOST")
+        || name.split('_').any(|word| word == "PORT");
+    !is_foreign && (HINTS.iter().any(|hint| name.contains(hint)) || resembles(&name, "KEY_FILE"))
+}
+
+/// Returns whether `name` is `known` with a typo, without its first words, or with `_FILE` added.
+fn resembles(name: &str, known: &str) -> bool {
+    let typos = if known.len() < 8 { 1 } else { 2 };
+    strsim::osa_distance(name, known) <= typos
+        || known.ends_with(&format!("_{name}"))
+        || name.strip_suffix("_FILE") == Some(known)
 }
 
 fn shown(value: &impl fmt::Display) -> Option<String> {

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, fmt, io};
+use std::{fmt, io};
 
 use crate::config::DetectorConfig;
 use crate::config::{Config, Limits, resolve};
@@ -48,8 +48,9 @@ pub struct Builder {
     has_bind: bool,
     /// The first invalid setting. [`Builder::start`] returns it.
     error: Option<Error>,
-    /// A closure, so that only the programs that use a key file contain the code for it.
-    pub(super) follow_key_file: Option<Box<StartHook>>,
+    /// A closure, so that only the programs that use a key file contain the code for it. If the
+    /// file can't be loaded, the error is kept here, so that a later key file can replace it.
+    pub(super) follow_key_file: Option<Result<Box<StartHook>, Error>>,
     /// Set along with the data directory, for the same reason.
     open_storage: Option<OpenStorage>,
 }
@@ -439,25 +440,40 @@ impl Builder {
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     ///
-    /// The variables of services, such as `GRAPEVINE_LISTEN`, are ignored. [`Builder::start`] fails
-    /// if a variable asks something of the node that it can't do:
+    /// `GRAPEVINE_SEED` replaces the earlier seeds, but not a [lookup](Builder::seed_lookup), and a
+    /// later call to [`seed`](Builder::seed) adds to the list. A later call to
+    /// [`limits`](Builder::limits) or [`detector`](Builder::detector) replaces all of its fields.
     ///
-    /// - `GRAPEVINE_KEY_FILE` without the `encryption` feature
+    /// Empty variables count as unset, and a misspelled one causes a warning. The variables of
+    /// services, such as `GRAPEVINE_LISTEN`, are ignored. [`Builder::start`] fails if a variable
+    /// asks something of the node that it can't do:
+    ///
+    /// - `GRAPEVINE_KEY_FILE` if it is empty, or without the `encryption` feature
     /// - an unknown variable that seems to be about encryption, such as `GRAPEVINE_KEYFILE`
     /// - `GRAPEVINE_SET`, `GRAPEVINE_SEED_COMMAND` or `GRAPEVINE_CONFIG`, which need the agent
     #[must_use]
-    pub fn settings_from_env(mut self) -> Self {
+    pub fn settings_from_env(self) -> Self {
+        let builder = self.read_variables();
+        match settings::check_other_variables(NODE.iter().map(|field| &field.setting)) {
+            Ok(()) => builder,
+            Err(error) => builder.fail(error),
+        }
+    }
+
+    /// Like [`Builder::settings_from_env`], but leaves the other variables to the caller. Not
+    /// public API.
+    #[doc(hidden)]
+    pub fn read_variables(mut self) -> Self {
         for Field { setting, .. } in NODE {
-            match settings::read_variable(setting.name) {
-                Ok(Some(text)) => self = self.setting(setting.name, &text),
-                Ok(None) => {}
-                Err(error) => self = self.fail(error),
-            }
+            self = match settings::read_variable(setting.name) {
+                // As with the agent, the first node of a cluster may be given an empty list.
+                Ok(Some(text)) if text.is_empty() && setting.name == "seed" => self,
+                Ok(Some(text)) => self.setting(setting.name, &text),
+                Ok(None) => self,
+                Err(error) => self.fail(error),
+            };
         }
-        match check_other_variables() {
-            Ok(()) => self,
-            Err(error) => self.fail(error),
-        }
+        self
     }
 
     /// Returns `true` if a bind address was set, either with [`Builder::bind`] or in a [`Config`].
@@ -476,6 +492,7 @@ impl Builder {
             let problem = "a simulated node uses the simulator's network; remove this setting";
             return Err(Error::Config { setting: "transport", problem: problem.to_owned() });
         }
+        self.follow_key_file.transpose()?;
         self.error.map_or(Ok(self.config), Err)
     }
 
@@ -537,6 +554,7 @@ impl Builder {
         if let Some(error) = self.error {
             return Err(error);
         }
+        let follow_key_file = self.follow_key_file.transpose()?;
         if process::has_lost_threads() {
             return Err(Error::Forked);
         }
@@ -551,7 +569,7 @@ impl Builder {
         let fixed_port = if transport.has_fixed_port() { transport.local_addr().port() } else { 0 };
         self.config.bind.set_port(fixed_port);
         let (node, prepared) = Node::start(self.config, transport, self.open_storage, prepare)?;
-        if let Some(follow_key_file) = self.follow_key_file {
+        if let Some(follow_key_file) = follow_key_file {
             follow_key_file(&node)?;
         }
         Ok((node, prepared))
@@ -598,24 +616,4 @@ impl fmt::Debug for Builder {
             .field("error", &self.error)
             .finish_non_exhaustive()
     }
-}
-
-/// Refuses the variables that would leave a node without the seeds or the keys that they ask for.
-fn check_other_variables() -> Result<(), Error> {
-    for (variable, value) in env::vars_os() {
-        let variable = variable.to_string_lossy();
-        let Some(name) = variable.strip_prefix(settings::PREFIX) else { continue };
-        let is_known = NODE.iter().any(|field| field.setting.variable() == variable);
-        if !is_known && settings::suggests_encryption(name) {
-            return Err(Error::config("key_file", settings::misnamed_key_variable(name)));
-        }
-        let setting = match name {
-            "CONFIG" => "config",
-            "SEED_COMMAND" if !value.is_empty() => "seed_command",
-            _ => continue,
-        };
-        let problem = format!("only the agent reads {variable}; unset it, and use other variables");
-        return Err(Error::Config { setting, problem });
-    }
-    Ok(())
 }

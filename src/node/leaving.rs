@@ -42,7 +42,8 @@ impl Node {
     /// Leaves the cluster and stops the node. Its peers report it as left, not as failed.
     ///
     /// Blocks until enough peers have acknowledged the leave or `timeout` elapses. If every peer
-    /// has just failed, nobody can acknowledge it, so the call takes the full `timeout`.
+    /// has just failed, nobody can acknowledge it, so the call takes the full `timeout`. If every
+    /// peer has left, a node with unsaved shared keys waits up to two intervals for a successor.
     ///
     /// The node stops being [ready](Node::health) at once. If it has services, they first finish
     /// their calls, for which they get all but a quarter of `timeout` (or a second, if that's less).

@@ -241,9 +241,8 @@ fn a_panic_in_a_thread_stops_the_node_and_is_reported() {
             }
         };
         assert!(matches!(stopped, Event::Stopped { panicked, .. } if panicked == Some(name)));
-        assert!(
-            matches!(node.ensure_running(), Err(Error::ThreadPanicked { thread, .. }) if thread == name)
-        );
+        let running = node.ensure_running();
+        assert!(matches!(running, Err(Error::ThreadPanicked { thread, .. }) if thread == name));
         assert!(matches!(node.set("a", 1), Err(Error::ThreadPanicked { .. })));
         assert!(matches!(node.leave(LONG), Err(Error::ThreadPanicked { .. })));
         assert_eq!(Arc::strong_count(&faulty), 1, "a failed leave frees the port too");

@@ -118,8 +118,8 @@ impl Settings {
     pub fn start(self) -> Result<Service, Error> {
         let Settings { node, service, key_file, needs_keys, .. } = self.complete()?;
         if needs_keys && key_file.is_none() && node.keyring.is_none() {
-            let problem = "GRAPEVINE_KEY_FILE is set, but only the agent reads it; pass its value \
-                           as this setting, or unset it to run without encryption";
+            let problem = "GRAPEVINE_KEY_FILE is set, but this node doesn't read it; pass its \
+                           value as this setting, or unset it to run without encryption";
             return Err(Error::config("key_file", problem.to_owned()));
         }
         let mut gossip = Builder::from(node);

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use grapevine_cluster::settings::{Field, NODE, read_variable};
+use grapevine_cluster::settings::{Field, NODE, check_other_variables, read_variable};
 use grapevine_cluster::support::resolve;
 use grapevine_cluster::{Builder, Error, Node};
 
@@ -265,13 +265,17 @@ impl ServiceBuilder {
     /// node](Builder::settings_from_env) from its environment variable, such as `GRAPEVINE_LISTEN`,
     /// `GRAPEVINE_SERVICE_TIMEOUT` or `GRAPEVINE_SEED`.
     ///
+    /// `GRAPEVINE_PIN` and `GRAPEVINE_CLIENT` replace the earlier lists. A later call to
+    /// [`pin`](Self::pin) or [`client`](Self::client) adds to them, so to rule out what the
+    /// environment allows, use `setting("pin", …)`.
+    ///
     /// Later calls override earlier ones, so put your defaults first, including any call to
     /// [`gossip`](Self::gossip). A [node](Self::node) that is already running keeps its settings,
     /// but [`ServiceBuilder::start`] fails if it lacks the encryption that the environment asks
     /// for.
     #[must_use]
     pub fn settings_from_env(mut self) -> Self {
-        self.gossip = Some(self.gossip.unwrap_or_default().settings_from_env());
+        self.gossip = Some(self.gossip.unwrap_or_default().read_variables());
         if let Err(error) = self.parse_variables() {
             self.first_error.get_or_insert(error);
         }
@@ -324,7 +328,8 @@ impl ServiceBuilder {
                 self.parse_setting(setting.name, &text)?;
             }
         }
-        Ok(())
+        let of_the_node = NODE.iter().map(|field| &field.setting);
+        check_other_variables(of_the_node.chain(SERVICE.iter().map(|field| &field.setting)))
     }
 
     fn parse_setting(&mut self, name: &str, text: &str) -> Result<(), Error> {

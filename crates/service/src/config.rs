@@ -163,7 +163,7 @@ fn within<T: PartialOrd + std::fmt::Debug>(
 }
 
 pub(crate) fn config(setting: &'static str, problem: String) -> Error {
-    Error::config(setting, problem)
+    Error::config(setting, grapevine_cluster::support::hide_keys(&problem))
 }
 
 #[cfg(test)]

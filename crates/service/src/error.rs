@@ -129,8 +129,8 @@ impl ActError {
 
     /// Creates an [`ActError::InvalidMessage`], for an implementation of
     /// [`IntoMessage`](crate::IntoMessage).
-    pub fn invalid_message(problem: String) -> ActError {
-        ActError::InvalidMessage { problem }
+    pub fn invalid_message(problem: impl Into<String>) -> ActError {
+        ActError::InvalidMessage { problem: problem.into() }
     }
 
     pub(crate) fn invalid_result(problem: String) -> ActError {

@@ -47,11 +47,11 @@ pub fn parse(text: impl AsRef<[u8]>) -> serde_json::Result<serde_json::Value> {
 #[doc(hidden)]
 pub fn parse_value(text: &str) -> Result<grapevine_cluster::Value, Error> {
     if replace_lone_surrogates(&mut Vec::from(text)) {
-        return Err(Error::encode(LONE_SURROGATE.to_owned()));
+        return Err(Error::encode(LONE_SURROGATE));
     }
     let json =
         read(text.as_bytes()).map_err(|error| Error::encode(format!("it is not JSON: {error}")))?;
-    check_exact(text).map_err(|problem| Error::encode(problem.to_owned()))?;
+    check_exact(text).map_err(|problem| Error::encode(problem))?;
     grapevine_cluster::Value::encode(&json)
 }
 

@@ -49,7 +49,7 @@ impl CallMessage {
     fn new(pattern: Message, mut data: Message) -> Result<CallMessage, ActError> {
         if data.len() == 1 && data.contains_key(BYTES_KEY) {
             let problem = "the data must be an object; put the bytes in one of its fields";
-            return Err(ActError::invalid_message(problem.to_owned()));
+            return Err(ActError::invalid_message(problem));
         }
         // When Seneca copies a message, the copy inherits the fields of `__proto__`.
         data.retain(|key, _| {
@@ -121,7 +121,7 @@ impl Directives {
                         value.as_f64().and_then(|ms| Duration::try_from_secs_f64(ms / 1e3).ok());
                     let problem = "timeout$ must be a number of milliseconds, 0 or more";
                     directives.timeout =
-                        Some(timeout.ok_or_else(|| ActError::invalid_message(problem.to_owned()))?);
+                        Some(timeout.ok_or_else(|| ActError::invalid_message(problem))?);
                 }
                 ("idempotent$", Value::Bool(idempotent)) => directives.idempotent = *idempotent,
                 ("idempotent$", _) => return Err(invalid("a boolean")),
@@ -270,7 +270,7 @@ fn combine(
 ) -> Result<CallMessage, ActError> {
     let invalid = |error| ActError::invalid_message(format!("the data is not JSON: {error}"));
     let exact_object = |json, text| {
-        json::check_exact(text).map_err(|problem| ActError::invalid_message(problem.to_owned()))?;
+        json::check_exact(text).map_err(|problem| ActError::invalid_message(problem))?;
         object(json)
     };
     let data = data.unwrap_or("{}");

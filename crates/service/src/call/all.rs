@@ -61,7 +61,7 @@ impl<R: Serialize> Serialize for Answer<R> {
 pub(super) fn gather(attempt: Attempt) -> Result<Vec<Answer<String>>, ActError> {
     if attempt.shard.is_some() || attempt.to.is_some() {
         let problem = "a call to all goes to every provider, so it takes no `shard` or `to`";
-        return Err(ActError::invalid_message(problem.to_owned()));
+        return Err(ActError::invalid_message(problem));
     }
     let attempt = Arc::new(attempt);
     attempt.within_service(|fields| {

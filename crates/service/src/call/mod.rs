@@ -89,7 +89,7 @@ pub struct CallOptions {
     #[doc(hidden)]
     #[serde(skip)]
     pub for_call: Option<u64>,
-    /// The least specific pattern that may answer, for a caller that has actions of its own.
+    /// Only this pattern or a more specific version may answer, for a caller with its own router.
     #[doc(hidden)]
     #[serde(skip)]
     pub at_least: Option<Pattern>,
@@ -158,7 +158,7 @@ impl CallOptions {
         self.shard = self.shard.take().or(directives.shard.take());
         if self.shard.is_some() && self.to.is_some() {
             let problem = "`shard` and `to` each choose the provider; use one of them";
-            return Err(ActError::invalid_message(problem.to_owned()));
+            return Err(ActError::invalid_message(problem));
         }
         Ok(())
     }
@@ -436,7 +436,7 @@ impl<'a> Call<'a> {
             Some(context) => context.for_call(),
             None if options.prior => {
                 let problem = "`prior` can only be used while handling a call";
-                return Err(ActError::invalid_message(problem.to_owned()));
+                return Err(ActError::invalid_message(problem));
             }
             None => Metadata { transaction: random_name().into(), ..Metadata::default() },
         };

@@ -216,7 +216,7 @@ impl WireError {
                     .and_then(|limit| usize::try_from(limit).ok());
                 ActError::MessageTooLarge { len, limit: limit.unwrap_or(len) }
             }
-            code::INVALID_MESSAGE if is_not_run => ActError::invalid_message(message.to_owned()),
+            code::INVALID_MESSAGE if is_not_run => ActError::invalid_message(message),
             // Seneca's own text quotes the result.
             code::RESULT if message.starts_with("seneca:") => {
                 ActError::invalid_result(NOT_A_RESULT.to_owned())

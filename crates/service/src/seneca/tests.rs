@@ -142,7 +142,7 @@ fn not_run_is_sent_only_if_no_action_was_run() {
         (ActError::Failed(failure.clone().not_run()), true),
         // A handler passed this error on, and may have done something.
         (ActError::Failed(Failure::from(ActError::Failed(failure.not_run()))), false),
-        (ActError::invalid_message("left is missing".to_owned()), true),
+        (ActError::invalid_message("left is missing"), true),
     ];
     for (error, is_not_run) in cases {
         let line = answer(r#"{"id":"a","kind":"res","time":{"#, 2, &Err(error.clone()));

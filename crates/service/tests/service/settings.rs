@@ -45,6 +45,26 @@ fn data_directory_from_text_keeps_the_shared_keys() {
 }
 
 #[test]
+fn key_file_replaces_a_default_that_is_missing() {
+    let _others = with_others();
+    let directory = tempfile::tempdir().unwrap();
+    let keys = KeyFile::new(directory.path().join("keys"));
+    keys.create(&Keyring::new(key(1))).unwrap();
+    let default = || Node::builder().key_file(directory.path().join("missing"));
+    assert!(matches!(default().start(), Err(Error::KeyFile { .. })));
+    let node = default().setting("key_file", keys.path().to_str().unwrap()).start().unwrap();
+    assert_eq!(node.security().keyring(), Some(Keyring::new(key(1))));
+}
+
+#[test]
+fn errors_do_not_show_a_misplaced_key() {
+    let secret = key(1).to_base64();
+    let client = format!("{}a:1", *secret);
+    let error = Service::builder().setting("client", &client).start().unwrap_err().to_string();
+    assert!(!error.contains(&secret[..40]), "{error}");
+}
+
+#[test]
 fn invalid_settings_make_the_start_fail() {
     for (name, text, problem) in [
         ("intervall", "1s", "unknown setting `intervall`"),
@@ -78,9 +98,13 @@ fn variables_are_honored_or_make_the_start_fail() {
         ("NAME", "", "own, own, own"),
         ("KEY_FILE", keys.path().to_str().unwrap(), "encrypted, encrypted, key_file"),
         ("KEY_FILE", "", "key_file, key_file, key_file"),
-        ("KEYFILE", "keys", "key_file, key_file, own"),
+        ("KEYFILE", "keys", "key_file, key_file, key_file"),
+        ("KYE_FILE", "keys", "key_file, key_file, key_file"),
+        ("SEED", "", "own, own, own"),
+        ("SEEDS", "127.0.0.1:1", "GRAPEVINE_SEEDS; did you mean GRAPEVINE_SEED?"),
+        ("PINS", "a:1", "GRAPEVINE_PINS; did you mean GRAPEVINE_PIN?"),
         ("LIMITS_KEYS", "0", "limits.keys, limits.keys, own"),
-        ("SEED_COMMAND", "true", "seed_command, seed_command, own"),
+        ("SEED_COMMAND", "true", "seed_command, seed_command, seed_command"),
         ("SERVICE_TIMEOUT", "soon", "own, service.timeout, service.timeout"),
     ] {
         let inherited =
@@ -95,6 +119,7 @@ fn variables_are_honored_or_make_the_start_fail() {
 
 /// Describes a node, a service, and a service on a running node, or names the setting that fails.
 fn print_what_starts() {
+    env_logger::builder().parse_filters("warn").target(env_logger::Target::Stdout).init();
     let own = || Node::builder().name("own");
     let node_of = |service: Service| service.node().clone();
     let started = [

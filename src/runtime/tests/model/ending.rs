@@ -157,9 +157,8 @@ fn panic_in_a_thread_stops_the_node_and_is_reported() {
             assert!(names.contains(&reported));
             let ended_at = elapsed();
             assert_eq!(events.recv(), None);
-            assert!(
-                matches!(node.ensure_running(), Err(Error::ThreadPanicked { thread }) if thread == reported)
-            );
+            let running = node.ensure_running();
+            assert!(matches!(running, Err(Error::ThreadPanicked { thread }) if thread == reported));
             assert!(matches!(node.set("a", &1), Err(Error::ThreadPanicked { .. })));
             assert!(matches!(node.leave(secs(1)), Err(Error::ThreadPanicked { .. })));
             assert!(!waiter.join().unwrap());

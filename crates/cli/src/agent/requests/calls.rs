@@ -56,7 +56,7 @@ impl Act {
         let Subject { message, data, deadline_ms } = fields_of(request, subject)?;
         if let Some(custom) = options.get("custom") {
             service::json::check_exact(custom.get())
-                .map_err(|problem| ActError::invalid_message(problem.to_owned()))?;
+                .map_err(|problem| ActError::invalid_message(problem))?;
         }
         let options =
             CallOptions::with_routing(options).map_err(|error| bad_fields(request, &error))?;
