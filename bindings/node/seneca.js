@@ -523,6 +523,7 @@ class Member {
     if (staysLocal(seneca, msg, !isNested(seneca) && local?.pattern && local.raw)) return local
     if (this.#internals.declaredPins(msg).length > 0) return this.#asDeclared(local, msg)
     const remote = this.#routes.remoteFor(msg, local)
+    if (!remote && local?.pattern && isBuiltIn(local.raw)) return local
     if (local && !remote) this.#warnIfDiverted(local)
     const isUndecided = local ? this.#awaitsCluster : !this.#knowsCluster || this.#isInWaitPeriod
     if (!remote && !isUndecided) return local

@@ -50,19 +50,17 @@ impl Builder {
     /// without a restart. If the file becomes invalid, the node keeps its current keys and logs a
     /// warning.
     #[must_use]
-    pub fn key_file(mut self, path: impl Into<PathBuf>) -> Self {
+    pub fn key_file(self, path: impl Into<PathBuf>) -> Self {
         let file = absolute(KeyFile::new(path));
         let loaded = Stamp::of(&file);
-        match file.load() {
-            Ok(keyring) => {
-                self = self.keyring(keyring);
-                // The thread needs no guard, because it ends with the node.
-                let follow = |node: &Node| Watcher::spawn(file, loaded, node, INTERVAL).map(drop);
-                self.follow_key_file = Some(Ok(Box::new(follow)));
-            }
-            Err(error) => self.follow_key_file = Some(Err(error)),
-        }
-        self
+        let mut builder = match file.load() {
+            Ok(keyring) => self.keyring(keyring),
+            Err(error) => return self.fail(error),
+        };
+        // The thread needs no guard, because it ends with the node.
+        builder.follow_key_file =
+            Some(Box::new(|node| Watcher::spawn(file, loaded, node, INTERVAL).map(drop)));
+        builder
     }
 }
 

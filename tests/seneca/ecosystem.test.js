@@ -29,7 +29,7 @@ async function gateway(instance, allow) {
   await ready(instance.use(require('seneca-promisify')).use(require('@seneca/gateway'), { allow }))
   return async (msg) => {
     const { out } = await instance.export('gateway/handler')(msg)
-    return out.by ?? out.code
+    return out?.by ?? out?.code
   }
 }
 
@@ -144,12 +144,17 @@ test("extra keys don't get past the allow list to an action that only the agent 
   await startAgent('--seed', server.addr, '--control', control)
   const worker = await Gossip.attach({ control })
   t.after(() => worker.close())
-  await worker.serve('admin:reset', () => ({ by: 'reset' }))
+  const resets = []
+  await worker.serve('admin:reset', ({ role }) => void resets.push(role))
+  await member({ pin: 'role:log', model: 'observe', seeds: [server.addr] }, { 'role:log': () => ({}) })
   const app = seneca()
   await Gossip(app).start({ control, wait: TIMEOUT_MS })
-  const ask = await gateway(app, { 'role:math,cmd:sum': true })
-  await act(app, 'role:math,cmd:sum')
+  const ask = await gateway(app, { 'role:math,cmd:sum': true, 'role:log': true })
+  await until('both are offered', () => app.has('role:math,cmd:sum') && app.has('role:log'))
   assert.equal(await ask({ role: 'math', cmd: 'sum', admin: 'reset' }), 'sum')
+  assert.notEqual(await ask({ role: 'log', admin: 'reset' }), 'not-allowed')
+  await worker.act('admin:reset,role:owner')
+  assert.deepEqual(resets, ['owner'])
 })
 
 test("an entity's own call isn't restricted by the data that it came with", async (t) => {

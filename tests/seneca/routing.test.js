@@ -470,3 +470,21 @@ test("a client leaves its member's general actions to later priors", async () =>
   hook(guard.instance, 'role:shop,cmd:order', () => {})
   assert.deepEqual(await front.act('role:shop,cmd:order'), ['stored'])
 })
+
+test("a handler's messages for Seneca itself don't wait for the join", async (t) => {
+  const control = join(folder, 'joining')
+  await startAgent('--listen', '127.0.0.1:0', '--name', 'joining', '--seed', '127.0.0.1:1', '--control', control)
+  const { instance } = await member({ pin: 'cmd:check', control })
+  const order = []
+  instance.add('cmd:held', (_, reply) => reply(order.push('held') && {}))
+  instance.add('cmd:check', function (_, reply) {
+    this.act('cmd:held', () => {})
+    this.act({ [instance.version.startsWith('3') ? 'role' : 'sys']: 'seneca', cmd: 'ping' }, () => reply([...order]))
+  })
+  const caller = await Gossip.attach({ control })
+  t.after(() => caller.close())
+  const check = () => caller.act('cmd:check', {}, { to: 'joining' }).catch(() => undefined)
+  let before
+  await until('it is answered', async () => (before = await check()))
+  assert.deepEqual(before, [])
+})

@@ -109,7 +109,9 @@ fn log_missing(name: &Name, error: &ActError) {
 fn ask_everyone(attempt: &Arc<Attempt>, fields: &Fields<'_>) -> Vec<Answer<String>> {
     let runtime = &attempt.runtime;
     let call = attempt.local_call();
-    let targets = runtime.actions.find_all(fields, &attempt.skipped_here(), |_| true);
+    // A caller with its own router only knows of the actions that are on offer.
+    let is_open = |own: &_| attempt.may_answer(own) || !runtime.offered_as(own).is_empty();
+    let targets = runtime.actions.find_all(fields, &attempt.skipped_here(), is_open);
     let here: Vec<Started> = targets.into_iter().map(|target| call.start(target)).collect();
     let mut elsewhere = Vec::new();
     for provider in runtime.directory.all(fields, &attempt.metadata.passed) {

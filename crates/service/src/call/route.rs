@@ -60,7 +60,7 @@ impl Attempt {
 
     /// A caller that has chosen a pattern may also have checked it, as a gateway's allow list does.
     /// An unrelated pattern that the caller doesn't know of must not take its place.
-    fn may_answer(&self, pattern: &Pattern) -> bool {
+    pub(super) fn may_answer(&self, pattern: &Pattern) -> bool {
         self.at_least.as_ref().is_none_or(|least| pattern.is_within(least))
     }
 
