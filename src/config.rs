@@ -342,7 +342,7 @@ pub(crate) fn seed_with_port(seed: &str) -> Result<String, Error> {
         .map_err(|problem| invalid("seed", problem))?;
     let whole = with_port(seed, DEFAULT_PORT);
     let (host, port) = whole.rsplit_once(':').unwrap_or_default();
-    let is_name = |c: char| c.is_alphanumeric() || "-_.".contains(c);
+    let is_name = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '.');
     let is_host = !host.is_empty() && host.chars().all(is_name);
     let problem = match port.parse::<u16>() {
         // `::1:9000` is a valid IPv6 address, but the user probably meant 9000 as the port.

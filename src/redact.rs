@@ -67,6 +67,7 @@ fn is_separator(c: char) -> bool {
 fn looks_like_key(digits: &str) -> bool {
     // A path can have the same length and characters, but has few capital letters.
     let capitals = digits.bytes().filter(u8::is_ascii_uppercase).count();
-    let ends_after_four_bits = digits.ends_with(|digit| "AEIMQUYcgkosw048".contains(digit));
+    let ends_after_four_bits =
+        digits.bytes().last().is_some_and(|it| b"AEIMQUYcgkosw048".contains(&it));
     digits.len() == KEY_DIGITS && capitals > 2 && ends_after_four_bits
 }

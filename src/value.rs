@@ -85,7 +85,7 @@ impl Value {
             let content: Vec<u8> = std::iter::from_fn(|| reader.uint().ok()).collect();
             return Ok(Value::binary(&content));
         }
-        check_structure(&mut reader, 0).map_err(|problem| Error::encode(problem))?;
+        check_structure(&mut reader, 0).map_err(Error::encode)?;
         Ok(Value(bytes.into()))
     }
 

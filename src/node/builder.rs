@@ -48,9 +48,8 @@ pub struct Builder {
     has_bind: bool,
     /// The first invalid setting. [`Builder::start`] returns it.
     error: Option<Error>,
-    /// A closure, so that only the programs that use a key file contain the code for it. If the
-    /// file can't be loaded, the error is kept here, so that a later key file can replace it.
-    pub(super) follow_key_file: Option<Result<Box<StartHook>, Error>>,
+    /// A closure, so that only the programs that use a key file contain the code for it.
+    pub(super) follow_key_file: Option<Box<StartHook>>,
     /// Set along with the data directory, for the same reason.
     open_storage: Option<OpenStorage>,
 }
@@ -277,6 +276,8 @@ impl Builder {
     pub fn keyring(mut self, keyring: Keyring) -> Self {
         self.config.keyring = Some(keyring);
         self.follow_key_file = None;
+        // These keys replace a default key file, which need not exist.
+        self.error.take_if(|error| matches!(error, Error::KeyFile { .. }));
         self
     }
 
@@ -492,13 +493,12 @@ impl Builder {
             let problem = "a simulated node uses the simulator's network; remove this setting";
             return Err(Error::Config { setting: "transport", problem: problem.to_owned() });
         }
-        self.follow_key_file.transpose()?;
         self.error.map_or(Ok(self.config), Err)
     }
 
     /// Makes [`Builder::start`] return this error, unless there is an earlier one.
     pub(super) fn fail(mut self, error: Error) -> Self {
-        self.error = self.error.or(Some(error));
+        self.note_error(error);
         self
     }
 
@@ -554,7 +554,6 @@ impl Builder {
         if let Some(error) = self.error {
             return Err(error);
         }
-        let follow_key_file = self.follow_key_file.transpose()?;
         if process::has_lost_threads() {
             return Err(Error::Forked);
         }
@@ -569,10 +568,17 @@ impl Builder {
         let fixed_port = if transport.has_fixed_port() { transport.local_addr().port() } else { 0 };
         self.config.bind.set_port(fixed_port);
         let (node, prepared) = Node::start(self.config, transport, self.open_storage, prepare)?;
-        if let Some(follow_key_file) = follow_key_file {
+        if let Some(follow_key_file) = self.follow_key_file {
             follow_key_file(&node)?;
         }
         Ok((node, prepared))
+    }
+
+    /// A key file's error gives way to any other, because later keys may cancel it.
+    fn note_error(&mut self, error: Error) {
+        if let None | Some(Error::KeyFile { .. }) = self.error {
+            self.error = Some(error);
+        }
     }
 
     fn parse_setting(&mut self, name: &str, text: &str) -> Result<(), Error> {
@@ -602,7 +608,7 @@ impl Builder {
         match resolve(addr) {
             Ok(addr) => Some(addr),
             Err(problem) => {
-                self.error.get_or_insert(Error::Config { setting, problem });
+                self.note_error(Error::Config { setting, problem });
                 None
             }
         }

@@ -51,7 +51,7 @@ pub fn parse_value(text: &str) -> Result<grapevine_cluster::Value, Error> {
     }
     let json =
         read(text.as_bytes()).map_err(|error| Error::encode(format!("it is not JSON: {error}")))?;
-    check_exact(text).map_err(|problem| Error::encode(problem))?;
+    check_exact(text).map_err(Error::encode)?;
     grapevine_cluster::Value::encode(&json)
 }
 

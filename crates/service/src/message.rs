@@ -270,7 +270,7 @@ fn combine(
 ) -> Result<CallMessage, ActError> {
     let invalid = |error| ActError::invalid_message(format!("the data is not JSON: {error}"));
     let exact_object = |json, text| {
-        json::check_exact(text).map_err(|problem| ActError::invalid_message(problem))?;
+        json::check_exact(text).map_err(ActError::invalid_message)?;
         object(json)
     };
     let data = data.unwrap_or("{}");

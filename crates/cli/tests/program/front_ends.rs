@@ -40,7 +40,7 @@ fn assert_both_have(row: &Row, node: &Node, agent: &Agent) {
 fn settings_mean_the_same() {
     for row in rows("settings") {
         let mut settings = Settings::default();
-        let started = settings.set(&row.name, &row.text).and_then(|()| Ok(settings.start()?));
+        let started = settings.set(&row.name, &row.text).and_then(|()| settings.start());
         let args = [&format!("--{}", row.name.replace(['.', '_'], "-")), row.text.as_str()];
         let Some(wanted) = &row.error else {
             assert_both_have(&row, started.unwrap().node(), &Agent::start(&args));

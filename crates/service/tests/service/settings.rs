@@ -54,6 +54,8 @@ fn key_file_replaces_a_default_that_is_missing() {
     assert!(matches!(default().start(), Err(Error::KeyFile { .. })));
     let node = default().setting("key_file", keys.path().to_str().unwrap()).start().unwrap();
     assert_eq!(node.security().keyring(), Some(Keyring::new(key(1))));
+    let with_mistake = default().setting("interval", "soon").key_file(keys.path()).start();
+    assert!(matches!(with_mistake, Err(Error::Config { setting: "interval", .. })));
 }
 
 #[test]

@@ -55,8 +55,7 @@ impl Act {
         let (subject, options): (Fields<'_>, _) = fields.into_iter().partition(is_subject);
         let Subject { message, data, deadline_ms } = fields_of(request, subject)?;
         if let Some(custom) = options.get("custom") {
-            service::json::check_exact(custom.get())
-                .map_err(|problem| ActError::invalid_message(problem))?;
+            service::json::check_exact(custom.get()).map_err(ActError::invalid_message)?;
         }
         let options =
             CallOptions::with_routing(options).map_err(|error| bad_fields(request, &error))?;
