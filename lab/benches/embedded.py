@@ -4,7 +4,7 @@
     lab/benches/embedded.py
 
 It needs an otherwise idle Linux machine and the packages grapevine-cluster and eclipse-zenoh, and
-takes about two minutes. The members run in a new network namespace.
+takes about fifteen minutes. The members run in a new network namespace.
 """
 
 import json
@@ -28,6 +28,9 @@ IDLE_SECONDS = 5
 # is measured after the last load, when it also pays for dropping them.
 LOADS = (2, 8), (20, 6), (200, 62)
 CALLS = 3_000
+KILLS = 9
+# How long a member runs before it is killed.
+VICTIM_SECONDS = 20
 PAYLOAD_BYTES = 100
 TIMEOUT_SECONDS = 30
 
@@ -193,6 +196,10 @@ class Remote:
         print(json.dumps(request), file=self.process.stdin, flush=True)
         return json.loads(self.process.stdout.readline())
 
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
 
 def main():
     if sys.argv[1:2] == ["--member"]:
@@ -226,11 +233,11 @@ def measure(name):
         members[SUBSCRIBER].ask("subscribe_and_serve")
         members[PUBLISHER].ask("follow_members")
         time.sleep(SETTLING_SECONDS)
-        return dict([*idle_cost(members), *messages(members), *calls(members), *failures(members)])
+        rows = [*idle_cost(members), *messages(members), *calls(members), *failures(name, members)]
+        return dict(rows)
     finally:
         for member in members:
-            member.process.kill()
-            member.process.wait()
+            member.kill()
 
 
 def idle_cost(members):
@@ -261,12 +268,25 @@ def calls(members):
     yield "A call: wakeups at the provider", number(wakeups / CALLS)
 
 
-def failures(members):
-    for state, victim, stop in ("frozen", -1, signal.SIGSTOP), ("killed", -2, signal.SIGKILL):
-        start = now()
-        members[victim].process.send_signal(stop)
-        noticed = members[PUBLISHER].ask("take_loss")
-        yield f"A {state} process is noticed after (ms)", number((noticed - start) * 1e3)
+def failures(name, members):
+    frozen = time_to_notice(members, signal.SIGSTOP)
+    yield "A frozen process is noticed after (ms)", number(frozen * 1e3)
+    times = []
+    for sample in range(KILLS):
+        members.append(Remote(name, len(members)))
+        # The fraction spreads the samples over the second between two heartbeats.
+        time.sleep(VICTIM_SECONDS + sample / KILLS)
+        times.append(time_to_notice(members, signal.SIGKILL))
+    yield "A killed process is noticed after (ms)", number(statistics.median(times) * 1e3)
+
+
+def time_to_notice(members, stop):
+    """Sends a signal to the last member, and removes it once the publisher has noticed."""
+    start = now()
+    members[-1].process.send_signal(stop)
+    noticed = members[PUBLISHER].ask("take_loss")
+    members.pop().kill()
+    return noticed - start
 
 
 def millicores(members, action, *arguments):
