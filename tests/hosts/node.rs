@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use grapevine_cluster::keyring::{Keyring, SecretKey};
 use grapevine_cluster::{
-    Builder, Config, Delivery, DetectorConfig, EventFilter, MemberFilter, Node, SharedKeys,
-    Subscription, Topic,
+    Builder, Config, Delivery, DetectorConfig, EventFilter, MemberFilter, Node, Subscription,
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -197,7 +196,7 @@ fn count_deliveries(deliveries: &Subscription<Delivery>, inbox: &Mutex<Inbox>) {
 }
 
 fn dump(node: &Node) -> Dump {
-    let peers = node.members(&MemberFilter::all()).into_iter().map(|info| {
+    let peers = node.members(MemberFilter::all()).into_iter().map(|info| {
         let entries = node.entries(info.peer);
         let entries = entries
             .iter()
