@@ -7,7 +7,8 @@ use grapevine_service::{ActError, Failure, Service, ServiceBuilder};
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Gate, LONG, Relay, Way, by, calm, echo, finds_offers, first, join, server, until, with_others,
+    Gate, LONG, Relay, Way, by, calm, echo, finds_offers, first, join, patient, server, until,
+    with_others,
 };
 
 #[test]
@@ -85,7 +86,8 @@ fn joining_replicas_only_get_the_calls_that_nobody_else_takes() {
 #[test]
 fn call_stops_looking_for_a_replica_that_has_joined_before_it_runs_out_of_time() {
     let _others = with_others();
-    let caller = first(Service::builder());
+    // The relays delay the handshakes too.
+    let caller = first(patient());
     fill_shared_keys(&caller);
     let replicas = [(); 5].map(|()| {
         let relay = Relay::changing(|way, _, _| {
