@@ -54,7 +54,9 @@ fn small_calls_pass(slow_way: Way, keyring: Option<Keyring>) {
         let speed_up = SetOnDrop(&is_fast);
         let early = scope.spawn(|| caller.act::<Value>("cmd:early"));
         gate.begun();
-        let large = [(); 2].map(|()| scope.spawn(|| caller.act::<Value>(&request)));
+        // Unoptimized, encrypting these takes seconds of CPU time.
+        let call_large = || caller.call(&request).timeout(LONG).send::<Value>();
+        let large = [(); 2].map(|()| scope.spawn(call_large));
         until("a large call is on its way", || crossed() > 50_000);
         gate.open();
         early.join().unwrap().unwrap();
