@@ -64,6 +64,10 @@ fn outside_services_are_listed_and_called() {
     talk.refused("act_not_found", json!({"do": "act", "message": "role:a,cmd:y"}));
     assert_eq!(outside.connect().done(json!({"do": "stats"}))["stats"]["service"]["requests"], 3);
     outside.crash();
+    // Until the agent has noticed, a call would go out on the old connection, and might have run.
+    until("the connection is closed", || {
+        talk.done(json!({"do": "stats"}))["stats"]["service"]["providers"][0]["connections"] == 0
+    });
     talk.refused("unreachable", json!({"do": "act", "message": "role:b"}));
 }
 
