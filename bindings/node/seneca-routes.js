@@ -84,6 +84,11 @@ class Routes {
     return matching.every((pattern) => pattern.covers(remote))
   }
 
+  /** The offers that match a message, except for `remote` and its more general versions. */
+  rivalsOf(remote, msg) {
+    return this.#offeredIndex.matching(msg).filter((pattern) => !pattern.covers(remote))
+  }
+
   /**
    * The `remote` pattern, if any, that gets a message from the client with this pin, and the
    * patterns that the call must `skip`. It never goes to this process or its replicas. If it

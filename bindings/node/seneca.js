@@ -523,7 +523,8 @@ class Member {
     if (staysLocal(seneca, msg, !isNested(seneca) && local?.pattern && local.raw)) return local
     if (this.#internals.declaredPins(msg).length > 0) return this.#asDeclared(local, msg)
     const remote = this.#routes.remoteFor(msg, local)
-    if (!remote && local?.pattern && isBuiltIn(local.raw)) return local
+    if (!remote && local?.pattern && isBuiltIn(local.raw) && hasOnlyKeysOf(msg, local.raw))
+      return local
     if (local && !remote) this.#warnIfDiverted(local)
     const isUndecided = local ? this.#awaitsCluster : !this.#knowsCluster || this.#isInWaitPeriod
     if (!remote && !isUndecided) return local
@@ -677,6 +678,8 @@ class Member {
   /** Has another member run `pattern` or a more specific one, and replies with the result. */
   async #forward(pattern, { seneca, msg, meta, reply }, { skip, route } = {}) {
     const request = this.#observed.has(pattern.name) ? 'tell_all' : 'act'
+    // Otherwise it would reach every action that its data happens to match.
+    if (request === 'tell_all') skip = [...(skip ?? []), ...this.#routes.rivalsOf(pattern, msg)]
     const call = new OutgoingCall({
       timeout: timeLeft(meta),
       parent: parentOf(seneca),
@@ -795,6 +798,10 @@ function parentOf(seneca) {
 function staysLocal(seneca, msg, pattern) {
   if (isMarkedLocal(seneca, msg)) return true
   return pattern ? isBuiltIn(pattern) : isBuiltIn(msg) && !isNested(seneca)
+}
+
+function hasOnlyKeysOf(msg, fields) {
+  return Object.keys(msg).every((key) => key.endsWith('$') || key in fields)
 }
 
 function isNested(seneca) {

@@ -157,6 +157,42 @@ test("extra keys don't get past the allow list to an action that only the agent 
   assert.deepEqual(resets, ['owner'])
 })
 
+test("a pin that doesn't match a message for observers doesn't open its worker's action", async (t) => {
+  const observer = await member({ pin: 'role:log', model: 'observe' }, { 'role:log': () => ({}) })
+  const control = join(folder, 'narrow-pin')
+  await startAgent('--seed', observer.addr, '--control', control, '--listen', '127.0.0.1:0', '--pin', 'admin:status')
+  const worker = await Gossip.attach({ control })
+  t.after(() => worker.close())
+  const commands = []
+  await worker.serve('admin:*', ({ admin }) => void commands.push(admin))
+  const app = seneca()
+  await Gossip(app).start({ control, wait: TIMEOUT_MS })
+  await until('it is offered', () => app.has('role:log'))
+  await act(app, 'role:log,admin:reset')
+  await worker.act('admin:status')
+  assert.deepEqual(commands, ['status'])
+})
+
+test("a message for observers doesn't also run an unrelated action", async () => {
+  const seen = []
+  const observer = await member({ pin: 'role:log', model: 'observe' }, { 'role:log': () => void seen.push('log') })
+  const seeds = [observer.addr]
+  await member({ pin: 'user:delete', seeds }, { 'user:delete': ({ role }) => void seen.push(`deleted by ${role}`) })
+  const hook = (instance) =>
+    instance.add('role:log', function (msg, reply) {
+      this.prior(msg, reply)
+    })
+  for (const setUp of [(it) => it, (it) => it.client({ type: 'grapevine', pin: 'role:log' }), hook]) {
+    const app = setUp(seneca())
+    await Gossip(app).start({ seeds, args: FAST })
+    await until('it is offered', () => app.has('user:delete'))
+    await act(app, 'role:log,user:delete')
+    await act(app, 'role:owner,user:delete')
+    await until('the observer has it', () => seen.includes('log'))
+    assert.deepEqual(seen.splice(0).sort(), ['deleted by owner', 'log'])
+  }
+})
+
 test("an entity's own call isn't restricted by the data that it came with", async (t) => {
   const stores = { 'sys:entity,cmd:save': () => ({ by: 'general' }), 'sys:entity,cmd:save,name:order': () => ({ by: 'orders' }) }
   const store = await member({ pin: 'sys:entity' }, stores)

@@ -471,7 +471,7 @@ test("a client leaves its member's general actions to later priors", async () =>
   assert.deepEqual(await front.act('role:shop,cmd:order'), ['stored'])
 })
 
-test("a handler's messages for Seneca itself don't wait for the join", async (t) => {
+test("only a handler's messages for Seneca itself don't wait for the join", async (t) => {
   const control = join(folder, 'joining')
   await startAgent('--listen', '127.0.0.1:0', '--name', 'joining', '--seed', '127.0.0.1:1', '--control', control)
   const { instance } = await member({ pin: 'cmd:check', control })
@@ -479,7 +479,10 @@ test("a handler's messages for Seneca itself don't wait for the join", async (t)
   instance.add('cmd:held', (_, reply) => reply(order.push('held') && {}))
   instance.add('cmd:check', function (_, reply) {
     this.act('cmd:held', () => {})
-    this.act({ [instance.version.startsWith('3') ? 'role' : 'sys']: 'seneca', cmd: 'ping' }, () => reply([...order]))
+    const ping = { [instance.version.startsWith('3') ? 'role' : 'sys']: 'seneca', cmd: 'ping' }
+    // This one may be meant for another member, and only match Seneca's action through its data.
+    this.act({ ...ping, host: 'db' }, (error) => error || order.push('data'))
+    this.act(ping, () => reply([...order]))
   })
   const caller = await Gossip.attach({ control })
   t.after(() => caller.close())

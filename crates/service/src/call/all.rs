@@ -110,7 +110,7 @@ fn ask_everyone(attempt: &Arc<Attempt>, fields: &Fields<'_>) -> Vec<Answer<Strin
     let runtime = &attempt.runtime;
     let call = attempt.local_call();
     // A caller with its own router only knows of the actions that are on offer.
-    let is_open = |own: &_| attempt.may_answer(own) || !runtime.offered_as(own).is_empty();
+    let is_open = |own: &_| attempt.may_answer(own) || attempt.offered_as(own, fields).is_some();
     let targets = runtime.actions.find_all(fields, &attempt.skipped_here(), is_open);
     let here: Vec<Started> = targets.into_iter().map(|target| call.start(target)).collect();
     let mut elsewhere = Vec::new();

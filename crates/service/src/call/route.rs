@@ -107,7 +107,7 @@ impl Attempt {
 
     /// Returns the pattern by which other members would send this message to a local action. With
     /// pins, that may not be the action's own pattern.
-    fn offered_as(&self, own: &Pattern, fields: &Fields<'_>) -> Option<Pattern> {
+    pub(super) fn offered_as(&self, own: &Pattern, fields: &Fields<'_>) -> Option<Pattern> {
         let offered = self.runtime.offered_as(own).into_iter();
         offered.filter(|it| it == own || it.accepts(fields)).min_by(precedence)
     }
