@@ -1,5 +1,6 @@
 //! Leaving the cluster: takes the node through each [`Phase`], and decides how long it may take.
 
+use std::cell::Cell;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -158,8 +159,12 @@ impl Inner {
         });
         // The announcement needs some of the time, however the handover goes.
         let reserve = timeout / 10;
+        let spreading = Cell::new(Duration::ZERO);
         self.poll_until(reserve.clamp(SHORTEST_POLL, POLL), |core, now| {
             let waited = now - start;
+            if core.is_spreading(now) {
+                spreading.set(waited);
+            }
             let has_time = limit == Limit::Soft || waited < timeout - reserve;
             let may_go_on = waited < timeout / 2 || (has_time && core.is_leave_progressing(now));
             !may_go_on || core.is_ready_to_leave(now, waited)
@@ -168,6 +173,7 @@ impl Inner {
         let mut announced = start;
         let handed_over = backend.act(|core, now, out| {
             let handed_over = core.check_handover();
+            core.warn_if_spreading_was_slow(spreading.get(), out);
             core.warn_if_keys_end_here(out);
             core.leave(now, out);
             announced = now;

@@ -362,12 +362,14 @@ class Driver:
     async def terminate(self, unit):
         """Stops a unit gracefully, and offers it new work until it has exited."""
         began = time.time() + (DRAIN_SECONDS if unit.name in WORKERS else 0)
+        log_offset = unit.log.stat().st_size
         async with self.keep_busy(workers_of(unit.name), ["call", "answer", "tax"], BUSY_PAUSE):
             unit.terminate()
             await until(unit.has_ended, PATIENCE)
         self.away.add(unit.name)
         self.ledger.read()
-        check_stop(unit.name, began, time.time(), self.ledger, self.report)
+        spreading = unit.spreading_time(log_offset)
+        check_stop(unit.name, began, time.time(), spreading, self.ledger, self.report)
         if self.options.verbose:
             print(f"{time.time():.3f} {unit.name} has stopped in {time.time() - began:.2f} s")
         if unit.process.returncode != 0:

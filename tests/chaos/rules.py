@@ -310,7 +310,7 @@ def is_due(account, now):
     return now > account.opened + 9 and (ended is not None or now > account.deadline() + 6)
 
 
-def check_stop(unit, began, ended, ledger, report):
+def check_stop(unit, began, ended, spreading, ledger, report):
     """A stop ends soon after the planned calls, however many fillers are offered meanwhile."""
     workers = workers_of(unit)
     ends = [began]
@@ -323,7 +323,7 @@ def check_stop(unit, began, ended, ledger, report):
         if "ended" in lines and not account.first("ended").data.get("error", {}).get("not_run"):
             ends.append(lines["ended"])
     idle_since = max(ends)
-    if ended - idle_since > STOP_SECONDS + SLACK + ledger.stalled(idle_since, ended):
+    if ended - idle_since > STOP_SECONDS + spreading + SLACK + ledger.stalled(idle_since, ended):
         problem = f"it took {ended - began:.2f} s, but its calls only {idle_since - began:.2f} s"
         report.fail("stops-in-time", unit, problem)
     slowest = report.coverage["slowest stop in ms"]

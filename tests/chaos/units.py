@@ -144,6 +144,11 @@ class Unit:
     def last_words(self):
         return self.log.read_text(errors="replace").splitlines()[-15:]
 
+    def spreading_time(self, log_offset):
+        """For how many seconds a leave was held up by slow round trips, according to the log."""
+        waits = re.findall(rb"the leave has waited ([\d.]+)s", self.log.read_bytes()[log_offset:])
+        return sum(map(float, waits))
+
     def usage(self):
         """Adds up the process and its dedicated agent, if it has one."""
         pages = threads = descriptors = 0

@@ -8,7 +8,11 @@ use crate::protocol::context::leave_progress::LeaveProgress;
 use crate::protocol::context::output::Output;
 use crate::protocol::core::Core;
 use crate::protocol::layer::{Layer, Maps};
+use crate::protocol::logging::log_at;
 use crate::protocol::phase::Phase;
+
+/// A leave that waits this long for its messages says so. On a LAN, it waits half a second.
+const SLOW_SPREADING: Duration = Duration::from_secs(2);
 
 impl Core {
     /// Adds the layer that `create` returns, unless the node already has one of this type.
@@ -75,9 +79,28 @@ impl Core {
 
     /// Whether everything that would be lost with this node has been handed over.
     pub(crate) fn is_ready_to_leave(&self, now: Instant, waited: Duration) -> bool {
-        let is_handed_over = self.receipts.is_ready_to_leave(&self.cx, waited)
-            && self.layers.are_ready_to_leave(now, self.members());
+        let is_handed_over =
+            self.receipts.is_ready_to_leave(&self.cx, waited) && !self.is_spreading(now);
         self.has_left() || is_handed_over
+    }
+
+    /// Whether this node's last messages may still be on their way to some members.
+    pub(crate) fn is_spreading(&self, now: Instant) -> bool {
+        !self.layers.are_ready_to_leave(now, self.members())
+    }
+
+    /// Explains a leave that has `waited` unusually long for its messages.
+    pub(crate) fn warn_if_spreading_was_slow(&self, waited: Duration, out: &mut Output) {
+        if waited >= SLOW_SPREADING {
+            log_at!(
+                out,
+                Warn,
+                Membership,
+                "the leave has waited {waited:.1?} for this node's last messages to spread, because \
+                 its peers are distant or busy (round trips now take {:.1?})",
+                self.cx.rtt.smoothed()
+            );
+        }
     }
 
     /// Whether peers are still taking over this node's data, or haven't had time to answer yet.

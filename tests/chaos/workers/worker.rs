@@ -23,6 +23,7 @@ static CALLS: RwLock<()> = RwLock::new(());
 const WAIT: Duration = Duration::from_secs(10);
 
 fn main() -> Result<(), Box<dyn Error>> {
+    env_logger::Builder::new().parse_filters("warn").init();
     let terminated = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(SIGTERM, Arc::clone(&terminated))?;
     let mut settings = Settings::default();

@@ -306,6 +306,17 @@ fn zone_and_slow_disk_are_logged() {
     assert_says(&sim, &["WARN", "bytes to the data directory disk took 3.0s"]);
 }
 
+#[test]
+fn leave_says_when_its_messages_have_held_it_up() {
+    for (delay, warnings) in [(ms(1), 0), (ms(200), 1)] {
+        let (sim, nodes) = recorded_cluster(3);
+        sim.set_faults(Faults::NONE.with_delay(delay..delay + ms(1)));
+        write_everything(&sim, &nodes[2], 100);
+        nodes[2].leave(secs(20)).unwrap();
+        assert_eq!(count(&sim, &["WARN", "last messages to spread"]), warnings, "{delay:?}");
+    }
+}
+
 fn recorded_cluster(size: u8) -> (Sim, Vec<Node>) {
     let sim = unchecked_sim(1);
     let nodes = cluster(&sim, size);
