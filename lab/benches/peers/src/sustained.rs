@@ -30,7 +30,7 @@ pub fn shared_keys(settings: &Settings) -> Outcome<Value> {
             }
             sleep(Duration::from_millis(1));
         }
-        tables[0].set(&keys[0], &random_text(settings.value_bytes))?;
+        tables[0].set(&keys[0], random_text(settings.value_bytes))?;
         Ok(())
     })
 }
@@ -47,7 +47,7 @@ pub fn topic(settings: &Settings) -> Outcome<Value> {
     };
     let mut pending = 0;
     let report = measure(settings, || {
-        topics[0].publish_timeout(&random_text(settings.value_bytes), TIMEOUT)?;
+        topics[0].publish_timeout(random_text(settings.value_bytes), TIMEOUT)?;
         pending += nodes.len();
         pending -= receive();
         Ok(())
