@@ -84,9 +84,9 @@ class Routes {
     return matching.every((pattern) => pattern.covers(remote))
   }
 
-  /** The offers that match a message, except for `remote` and its more general versions. */
-  rivalsOf(remote, msg) {
-    return this.#offeredIndex.matching(msg).filter((pattern) => !pattern.covers(remote))
+  /** The offered patterns that match a message, most specific first. */
+  offeredFor(msg) {
+    return this.#offeredIndex.matching(msg)
   }
 
   /**

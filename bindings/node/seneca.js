@@ -527,7 +527,8 @@ class Member {
       return local
     if (local && !remote) this.#warnIfDiverted(local)
     const isUndecided = local ? this.#awaitsCluster : !this.#knowsCluster || this.#isInWaitPeriod
-    if (!remote && !isUndecided) return local
+    if (!remote && !isUndecided)
+      return local && this.#fansOut(msg) ? { ...local, msgcanon: {} } : local
     const like = remote ? { pattern: remote.name } : (local ?? { pattern: '' })
     const route = (message) => failOnError(this.#route(local, message), message)
     // @seneca/gateway allows a message by this field, so it is empty while the route can change.
@@ -543,7 +544,16 @@ class Member {
     const { remote } = this.#routes.clientRouteFor(pin, msg)
     const awaitsRemote = !remote && this.#awaitsOffers && local.pattern === client.pattern
     const staysWithin = !remote || pin.hasKeysOf(remote) || remote.hasKeysOf(pin)
-    return staysWithin && !awaitsRemote && !this.#awaitsCluster ? local : { ...local, msgcanon: {} }
+    const isSure = staysWithin && !awaitsRemote && !this.#awaitsCluster && !this.#fansOut(msg)
+    return isSure ? local : { ...local, msgcanon: {} }
+  }
+
+  /** Whether a hook or a client could pass a message to observers that a gateway doesn't expect. */
+  #fansOut(msg) {
+    if (this.#observed.size === 0) return false
+    const [best, ...others] = this.#routes.offeredFor(msg)
+    const isObserved = ({ name }) => this.#observed.has(name)
+    return others.some((other) => !other.covers(best) && [best, other].some(isObserved))
   }
 
   get #awaitsCluster() {
@@ -678,8 +688,11 @@ class Member {
   /** Has another member run `pattern` or a more specific one, and replies with the result. */
   async #forward(pattern, { seneca, msg, meta, reply }, { skip, route } = {}) {
     const request = this.#observed.has(pattern.name) ? 'tell_all' : 'act'
-    // Otherwise it would reach every action that its data happens to match.
-    if (request === 'tell_all') skip = [...(skip ?? []), ...this.#routes.rivalsOf(pattern, msg)]
+    if (request === 'tell_all') {
+      // Every matching observer gets the message, but no other action that its data matches.
+      const isUnrelated = (other) => !this.#observed.has(other.name) && !other.covers(pattern)
+      skip = [...(skip ?? []), ...this.#routes.offeredFor(msg).filter(isUnrelated)]
+    }
     const call = new OutgoingCall({
       timeout: timeLeft(meta),
       parent: parentOf(seneca),

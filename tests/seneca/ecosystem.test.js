@@ -157,27 +157,29 @@ test("extra keys don't get past the allow list to an action that only the agent 
   assert.deepEqual(resets, ['owner'])
 })
 
-test("a pin that doesn't match a message for observers doesn't open its worker's action", async (t) => {
+test("a message for observers doesn't reach an unrelated action behind a pin", async (t) => {
   const observer = await member({ pin: 'role:log', model: 'observe' }, { 'role:log': () => ({}) })
   const control = join(folder, 'narrow-pin')
-  await startAgent('--seed', observer.addr, '--control', control, '--listen', '127.0.0.1:0', '--pin', 'admin:status')
+  await startAgent('--seed', observer.addr, '--control', control, '--listen', '127.0.0.1:0', '--pin', 'user:status')
   const worker = await Gossip.attach({ control })
   t.after(() => worker.close())
   const commands = []
-  await worker.serve('admin:*', ({ admin }) => void commands.push(admin))
+  await worker.serve('user:*', ({ user }) => void commands.push(user))
   const app = seneca()
   await Gossip(app).start({ control, wait: TIMEOUT_MS })
-  await until('it is offered', () => app.has('role:log'))
-  await act(app, 'role:log,admin:reset')
-  await worker.act('admin:status')
-  assert.deepEqual(commands, ['status'])
+  await until('both are offered', () => app.has('role:log') && app.has('user:status'))
+  await act(app, 'role:log,user:delete')
+  await act(app, 'role:log,user:status')
+  await worker.act('user:last')
+  assert.deepEqual(commands, ['last'])
 })
 
-test("a message for observers doesn't also run an unrelated action", async () => {
+test('a message reaches all its observers and no other action, and a gateway knows that', async () => {
   const seen = []
   const observer = await member({ pin: 'role:log', model: 'observe' }, { 'role:log': () => void seen.push('log') })
   const seeds = [observer.addr]
   await member({ pin: 'user:delete', seeds }, { 'user:delete': ({ role }) => void seen.push(`deleted by ${role}`) })
+  await member({ pin: 'urgent:true', model: 'observe', seeds }, { 'urgent:true': () => void seen.push('urgent') })
   const hook = (instance) =>
     instance.add('role:log', function (msg, reply) {
       this.prior(msg, reply)
@@ -185,11 +187,15 @@ test("a message for observers doesn't also run an unrelated action", async () =>
   for (const setUp of [(it) => it, (it) => it.client({ type: 'grapevine', pin: 'role:log' }), hook]) {
     const app = setUp(seneca())
     await Gossip(app).start({ seeds, args: FAST })
-    await until('it is offered', () => app.has('user:delete'))
-    await act(app, 'role:log,user:delete')
+    const ask = await gateway(app, { 'role:log': true })
+    await until('all are offered', () => app.has('user:delete') && app.has('urgent:true'))
+    assert.equal(await ask({ role: 'log', urgent: true }), 'not-allowed')
+    await act(app, 'role:log,user:delete,urgent:true')
     await act(app, 'role:owner,user:delete')
-    await until('the observer has it', () => seen.includes('log'))
-    assert.deepEqual(seen.splice(0).sort(), ['deleted by owner', 'log'])
+    await until('the observers have it', () => seen.includes('log') && seen.includes('urgent'))
+    assert.deepEqual(seen.splice(0).sort(), ['deleted by owner', 'log', 'urgent'])
+    assert.notEqual(await ask({ role: 'log' }), 'not-allowed')
+    await until('it has arrived', () => seen.pop() === 'log')
   }
 })
 

@@ -110,7 +110,9 @@ fn ask_everyone(attempt: &Arc<Attempt>, fields: &Fields<'_>) -> Vec<Answer<Strin
     let runtime = &attempt.runtime;
     let call = attempt.local_call();
     // A caller with its own router only knows of the actions that are on offer.
-    let is_open = |own: &_| attempt.may_answer(own) || attempt.offered_as(own, fields).is_some();
+    let is_known = |offered| !attempt.metadata.passed.contains(&offered);
+    let is_open =
+        |own: &_| attempt.may_answer(own) || attempt.offered_as(own, fields).is_some_and(is_known);
     let targets = runtime.actions.find_all(fields, &attempt.skipped_here(), is_open);
     let here: Vec<Started> = targets.into_iter().map(|target| call.start(target)).collect();
     let mut elsewhere = Vec::new();
