@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use serde_json::{Value, json};
 
+use crate::harness::agent::free_address;
 use crate::harness::{Agent, Conversation, all_alive, is_keyed, reserved, until};
 
 /// A line's field names, in order.
@@ -65,7 +66,7 @@ fn joining_and_leaving_are_reported() {
 fn failure_and_return_are_reported() {
     let mut first = Agent::start(&[]);
     let mut client = followed(&first);
-    let second = Agent::join(&first, &[]);
+    let second = Agent::join(&first, &["--bind", &free_address()]);
     all_alive(&[&first, &second]);
     let (peer, generation) = (second.peer.clone(), second.generation());
     second.crash();

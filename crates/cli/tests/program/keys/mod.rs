@@ -24,6 +24,7 @@ use grapevine_cluster::keyring::{Encryption, Keyring, SecretKey};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::harness::agent::free_address;
 use crate::harness::{Agent, Conversation, all_alive, until};
 
 /// The reasons to refuse a datagram with the wrong key.
@@ -135,7 +136,7 @@ impl Cluster {
             let file = file.iter().flat_map(|file| ["--key-file", file]);
             let seed = agents.first().map(|first| ["--seed", &first.peer]);
             let args: Vec<&str> = file.chain(seed.iter().flatten().copied()).collect();
-            agents.push(Agent::start(&args));
+            agents.push(Agent::start(&[&args[..], &["--bind", &free_address()]].concat()));
         }
         all_alive(&agents.iter().collect::<Vec<_>>());
         let talks = agents.iter().map(Agent::connect).collect();

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{calling, knows, listen, listen_plain, result, serving};
+use crate::harness::agent::free_address;
 use crate::harness::{Agent, until};
 
 fn services(agent: &Agent) -> Value {
@@ -77,8 +78,8 @@ fn outside_services_are_listed_and_called() {
 fn services_disappear_with_their_agents() {
     let watching = Agent::start(&[]);
     for crashes in [true, false] {
-        let server = serving(&["a:1=true"], &["--seed", &watching.peer]);
-        let peer = server.peer.clone();
+        let peer = free_address();
+        let server = serving(&["a:1=true"], &["--bind", &peer, "--seed", &watching.peer]);
         knows(&watching, &peer, &["a:1"]);
         if crashes {
             server.crash()
