@@ -167,6 +167,8 @@ impl SharedKeys {
     /// A node that hasn't joined yet can't know which value it has to supersede, so the call waits
     /// up to 10 seconds for the join. To wait longer, call [`Node::wait_joined`] first.
     ///
+    /// Pass a number, a `bool` or a string as it is, and any other serde type by reference.
+    ///
     /// # Errors
     /// On error, nothing is written.
     ///
