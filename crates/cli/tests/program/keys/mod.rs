@@ -139,7 +139,9 @@ impl Cluster {
             agents.push(Agent::start(&[&args[..], &["--bind", &free_address()]].concat()));
         }
         all_alive(&agents.iter().collect::<Vec<_>>());
-        agents.iter().for_each(|agent| drop(agent.run(&["wait-joined"]).done()));
+        for agent in &agents {
+            agent.run(&["wait-joined"]).done();
+        }
         let talks = agents.iter().map(Agent::connect).collect();
         let writers = agents.iter().map(|agent| Writer::of(agent, 0)).collect();
         Cluster { agents, talks, folder, writers }
