@@ -89,6 +89,12 @@ class Routes {
     return this.#offeredIndex.matching(msg)
   }
 
+  /** The offered patterns that match a message, except `local` and more general versions of it. */
+  offeredBeside(local, msg) {
+    const own = this.#local.get(local.pattern)
+    return own ? this.offeredFor(msg).filter((pattern) => !pattern.covers(own.pattern)) : []
+  }
+
   /**
    * The `remote` pattern, if any, that gets a message from the client with this pin, and the
    * patterns that the call must `skip`. It never goes to this process or its replicas. If it

@@ -528,7 +528,7 @@ class Member {
     if (local && !remote) this.#warnIfDiverted(local)
     const isUndecided = local ? this.#awaitsCluster : !this.#knowsCluster || this.#isInWaitPeriod
     if (!remote && !isUndecided)
-      return local && this.#fansOut(msg) ? { ...local, msgcanon: {} } : local
+      return local && this.#mayStray(local, msg) ? { ...local, msgcanon: {} } : local
     const like = remote ? { pattern: remote.name } : (local ?? { pattern: '' })
     const route = (message) => failOnError(this.#route(local, message), message)
     // @seneca/gateway allows a message by this field, so it is empty while the route can change.
@@ -548,7 +548,15 @@ class Member {
     return isSure ? local : { ...local, msgcanon: {} }
   }
 
-  /** Whether a hook or a client could pass a message to observers that a gateway doesn't expect. */
+  /** Whether a `local` action's prior could take a message where a gateway doesn't expect it. */
+  #mayStray(local, msg) {
+    const others = this.#routes.offeredBeside(local, msg)
+    // A pinned action's prior is a more general version of it, unless that goes to all observers.
+    const isPinned = this.#routes.isPinned(local.pattern)
+    return others.some(({ name }) => !isPinned || this.#observed.has(name))
+  }
+
+  /** Whether a client could pass a message to observers that a gateway doesn't expect. */
   #fansOut(msg) {
     if (this.#observed.size === 0) return false
     const [best, ...others] = this.#routes.offeredFor(msg)

@@ -199,6 +199,21 @@ test('a message reaches all its observers and no other action, and a gateway kno
   }
 })
 
+test("extra keys don't get past the allow list through a hook whose action is away", async () => {
+  const deleted = []
+  const users = await member({ pin: 'user:delete' }, { 'user:delete': ({ role }) => void deleted.push(role) })
+  const app = seneca()
+  app.add('role:log', function (msg, reply) {
+    this.prior(msg, reply)
+  })
+  await Gossip(app).start({ seeds: [users.addr], args: FAST, wait: 0 })
+  const ask = await gateway(app, { 'role:log': true })
+  await until('it is offered', () => app.has('user:delete'))
+  assert.equal(await ask({ role: 'log', user: 'delete' }), 'not-allowed')
+  assert.notEqual(await ask({ role: 'log', user: 'ada' }), 'not-allowed')
+  assert.deepEqual(deleted, [])
+})
+
 test("an entity's own call isn't restricted by the data that it came with", async (t) => {
   const stores = { 'sys:entity,cmd:save': () => ({ by: 'general' }), 'sys:entity,cmd:save,name:order': () => ({ by: 'orders' }) }
   const store = await member({ pin: 'sys:entity' }, stores)
