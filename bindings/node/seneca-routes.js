@@ -89,6 +89,12 @@ class Routes {
     return this.#offeredIndex.matching(msg)
   }
 
+  /** The patterns of this process that other members can call with a message. */
+  pinnedFor(msg) {
+    this.#pinnedIndex ??= new PatternIndex(this.toOffer())
+    return this.#pinnedIndex.matching(msg)
+  }
+
   /** The offered patterns that match a message, except `local` and more general versions of it. */
   offeredBeside(local, msg) {
     const own = this.#local.get(local.pattern)
@@ -101,9 +107,8 @@ class Routes {
    * continues an incoming call, `route` is that call's.
    */
   clientRouteFor(pin, msg, route) {
-    this.#pinnedIndex ??= new PatternIndex(this.toOffer())
     const offered = this.#offeredIndex.matching(msg)
-    const own = this.#pinnedIndex.matching(msg)
+    const own = this.pinnedFor(msg)
     const remote = openTo(route, offered).find((it) => it.isRelatedTo(pin) && !it.isAmong(own))
     if (!remote) return {}
     // Later priors skip these too, so leave out the general actions that haven't had their turn.
@@ -117,9 +122,8 @@ class Routes {
    * only Seneca's router, whose choice is `local`, matches it with a list or a very long text.
    */
   actionFor(route, msg, local) {
-    this.#pinnedIndex ??= new PatternIndex(this.toOffer())
     const senecas = this.#pinned.get(local?.pattern)?.pattern ?? []
-    const matching = this.#pinnedIndex.matching(msg).concat(senecas).sort(precedence)
+    const matching = this.pinnedFor(msg).concat(senecas).sort(precedence)
     const best = matching.find((pattern) => mayRun(pattern, route)) ?? route.chosen
     return this.#pinned.get(best.name)?.action
   }

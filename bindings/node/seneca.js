@@ -551,9 +551,9 @@ class Member {
   /** Whether a `local` action's prior could take a message where a gateway doesn't expect it. */
   #mayStray(local, msg) {
     const others = this.#routes.offeredBeside(local, msg)
-    // A pinned action's prior is a more general version of it, unless that goes to all observers.
-    const isPinned = this.#routes.isPinned(local.pattern)
-    return others.some(({ name }) => !isPinned || this.#observed.has(name))
+    // With a pinned action, priors only get more general, unless one goes to all observers.
+    if (others.some(({ name }) => this.#observed.has(name))) return true
+    return others.length > 0 && this.#routes.pinnedFor(msg).length === 0
   }
 
   /** Whether a client could pass a message to observers that a gateway doesn't expect. */

@@ -214,6 +214,19 @@ test("extra keys don't get past the allow list through a hook whose action is aw
   assert.deepEqual(deleted, [])
 })
 
+test("a gateway allows a local action behind a narrow pin, but no list that evades a hook's pin", async () => {
+  const users = await member({ pin: 'user:delete' }, { 'user:delete': () => ({}) })
+  const app = seneca({ 'role:api': () => ({}) })
+  app.add('role:log', function (msg, reply) {
+    this.prior(msg, reply)
+  })
+  await Gossip(app).start({ pin: ['role:api,cmd:save', 'role:log'], seeds: [users.addr], args: FAST })
+  const ask = await gateway(app, { 'role:api': true, 'role:log': true })
+  await until('it is offered', () => app.has('user:delete'))
+  assert.notEqual(await ask({ role: 'api', cmd: 'save', user: 'delete' }), 'not-allowed')
+  assert.equal(await ask({ role: ['log'], user: 'delete' }), 'not-allowed')
+})
+
 test("an entity's own call isn't restricted by the data that it came with", async (t) => {
   const stores = { 'sys:entity,cmd:save': () => ({ by: 'general' }), 'sys:entity,cmd:save,name:order': () => ({ by: 'orders' }) }
   const store = await member({ pin: 'sys:entity' }, stores)
