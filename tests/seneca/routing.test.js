@@ -5,7 +5,7 @@ const assert = require('node:assert/strict')
 const { join } = require('node:path')
 const { test } = require('node:test')
 const Gossip = require('../../bindings/node')
-const { FAST, Seneca, TIMEOUT_MS, act, add, close, fails, folder, member, pair, seneca, startAgent, until } = require('./support')
+const { FAST, SENECA, Seneca, TIMEOUT_MS, act, add, close, fails, folder, gateway, member, pair, seneca, startAgent, until } = require('./support')
 
 const CALM = [...FAST, '--detector-tolerance', '100']
 
@@ -156,6 +156,81 @@ for (const agent of ['dedicated', 'shared']) {
     const messages = apps.flatMap((app) => [0, 1, 2, 3, 4, 5].map(() => draw(app, ['x', 'x', 'y', ''])))
     for (const msg of messages.filter((it) => best(pins, it)))
       assert.deepEqual(await trace(instance, msg), await trace(plain, msg), nameOf(msg))
+  })
+
+  const skip = SENECA === 'seneca-3.27' && "@seneca/gateway doesn't load with this version's defaults"
+  test(`random requests to a gateway only run versions of the allowed pattern, with ${agent} agents`, { skip }, async () => {
+    const { random, oneOf, draw } = randomChoices()
+    const apps = Array.from({ length: 40 }, (_, index) => `a${index}`)
+    const drawPatterns = (count) => apps.flatMap((app) => Array.from({ length: count }, () => draw(app, ['x', 'x', 'x*', '*', '', '', ''])))
+    const { peer, place } = await startCluster('gateway')
+    const runs = []
+    const recording = (pattern, passesOn) =>
+      function (msg, reply) {
+        runs.push({ request: msg.request, pattern })
+        if (passesOn) this.prior(msg, reply)
+        else reply({})
+      }
+
+    const front = await member({ pin: apps.filter(() => random() < 0.3).map((app) => ({ app })), ...place })
+    const plain = seneca({ 'role:transport,hook:client,type:grapevine': () => ({ send: (_, reply) => reply({}) }) })
+    const local = drawPatterns(2)
+    for (const pattern of local) {
+      const isClient = random() < 0.4
+      for (const it of [front.instance, plain]) {
+        if (isClient) it.client({ type: 'grapevine', pin: pattern })
+        else it.add(pattern, it === plain ? (_, reply) => reply({}) : recording(pattern, random() < 0.7))
+      }
+    }
+    const remote = []
+    const servers = []
+    for (const options of [place, place, { model: 'observe', seeds: [peer], args: CALM, wait: 0 }]) {
+      const { instance } = await member({ pin: 'app:*', ...options })
+      // A provider can replace a general action with a version that only Seneca's router matches.
+      const general = apps.filter(() => random() < 0.3).map((app) => ({ app }))
+      const patterns = [...general, ...drawPatterns(1)].filter(() => !options.model || random() < 0.3)
+      for (const pattern of patterns) instance.add(pattern, recording(pattern, random() < 0.5))
+      const marker = `app:marker${servers.push(instance)}`
+      instance.add(marker)
+      await until('all are offered', () => front.instance.has(marker))
+      remote.push(...patterns)
+    }
+    const all = [...local, ...remote]
+    const allowed = apps.map((app) => oneOf(all.filter((it) => it.app === app)))
+    const allow = Object.fromEntries(allowed.map((it) => [nameOf(it), true]))
+    const ask = await gateway(front.instance, allow)
+    const askPlain = await gateway(plain, allow)
+
+    const covers = (general, specific) => Boolean(route([general], specific))
+    const isAllowed = (pattern) => allowed.some((it) => covers(it, pattern))
+    const oddValues = [['x'], [['x']], ['x', 'y'], [], { x: 1 }, 'x'.repeat(2000)]
+    const inherited = [{ local$: true }, { direct$: true }, { cmd: 'x', kind: 'x', role: 'x' }]
+    const requests = []
+    for (const target of allowed.flatMap((pattern) => Array(30).fill(pattern))) {
+      const isOdd = random() < 0.7
+      const other = oneOf(isOdd ? oddValues : ['xy'])
+      const fields = draw(target.app, ['x', 'x', 'y', '', other, other])
+      for (const key of Object.keys(target)) if (key !== 'app' && random() < 0.7) fields[key] = 'x'
+      const extra = isOdd && random() < 0.4 ? { ['__proto__']: oneOf(inherited) } : {}
+      const body = JSON.stringify({ ...fields, ...extra, request: requests.length })
+      requests.push(body)
+      const isRefused = (await ask(JSON.parse(body))) === 'not-allowed'
+
+      // An ordinary request is only refused if it is ambiguous, or plain Seneca refuses it too.
+      const matching = all.filter((it) => covers(it, fields))
+      const isAmbiguous = matching.some((one) => matching.some((it) => !covers(one, it) && !covers(it, one)))
+      if (!isRefused || isOdd || isAmbiguous || matching.length === 0) continue
+      if (matching.some((it) => local.includes(it))) assert.equal(await askPlain(JSON.parse(body)), 'not-allowed', body)
+      else assert(!isAllowed(best(matching, fields)), body)
+    }
+
+    // Observers may still have messages to work off.
+    await Promise.all(servers.map(close))
+    assert(runs.filter(({ pattern }) => remote.includes(pattern)).length > 50)
+    for (const { request, pattern } of runs) {
+      const isVersion = (it) => covers(pattern, it) && covers(it, JSON.parse(requests[request])) && isAllowed(it)
+      assert(all.some(isVersion), `${requests[request]} ran ${nameOf(pattern)}`)
+    }
   })
 
   test(`random chains of hooks run as on plain Seneca whatever the data names, with ${agent} agents`, async (t) => {

@@ -6,6 +6,7 @@ const { spawn } = require('node:child_process')
 const { createSocket } = require('node:dgram')
 const { once } = require('node:events')
 const { mkdtempSync, rmSync } = require('node:fs')
+const Module = require('node:module')
 const { createServer } = require('node:net')
 const { tmpdir } = require('node:os')
 const { join } = require('node:path')
@@ -13,7 +14,14 @@ const { createInterface } = require('node:readline')
 const { after, afterEach } = require('node:test')
 const { setTimeout: sleep } = require('node:timers/promises')
 const Gossip = require('../../bindings/node')
-const Seneca = require(process.env.SENECA || 'seneca-3')
+
+const SENECA = process.env.SENECA || 'seneca-3'
+const Seneca = require(SENECA)
+// Plugins require `seneca`, which is installed under the name of each version.
+const load = Module.prototype.require
+Module.prototype.require = function (name) {
+  return load.call(this, name === 'seneca' ? SENECA : name)
+}
 
 // A busy machine takes seconds to start a few processes.
 const TIMEOUT_MS = 60_000
@@ -81,6 +89,24 @@ async function pair(pin, actions, options) {
   return { server, client }
 }
 
+function ready(instance) {
+  return new Promise((resolve) => instance.ready(() => resolve(instance)))
+}
+
+/** Resolves to a function that says what a gateway does with a message. */
+async function gateway(instance, allow, options) {
+  // Seneca 3's TCP transport replaces the helpers that the gateway needs.
+  const modern = Seneca({ log: 'silent', legacy: false })
+  const { internalize_msg, externalize_reply } = (await ready(modern)).export('transport/utils')
+  Object.assign((await ready(instance)).export('transport/utils'), { internalize_msg, externalize_reply })
+  await close(modern)
+  await ready(instance.use(require('seneca-promisify')).use(require('@seneca/gateway'), { allow, ...options }))
+  return async (msg) => {
+    const { out } = await instance.export('gateway/handler')(msg)
+    return out?.by ?? out?.code
+  }
+}
+
 async function until(what, condition) {
   const deadline = Date.now() + TIMEOUT_MS
   while (!(await condition())) {
@@ -122,6 +148,7 @@ async function freePort() {
 
 module.exports = {
   FAST,
+  SENECA,
   Seneca,
   TIMEOUT_MS,
   act,
@@ -130,9 +157,11 @@ module.exports = {
   fails,
   folder,
   freePort,
+  gateway,
   member,
   pair,
   processes,
+  ready,
   seneca,
   startAgent,
   until,
