@@ -203,4 +203,4 @@ function replaceUnsafeIntegers(json, replace) {
   })
 }
 
-module.exports = { Json, callJsonOf, jsonOf, objectOf, parseLine, patternJsonOf }
+module.exports = { Json, callJsonOf, jsonOf, objectOf, parseLine, patternJsonOf, stringify }

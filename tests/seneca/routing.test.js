@@ -538,6 +538,23 @@ test('data remains data if a hook cleans it up, and fails a rewrite that depends
   await fails(caller.act('api:order', { role: 'buyer' }), 'invalid_message')
 })
 
+test('a hook can add a cycle to the data and the custom fields that it passes on', async (t) => {
+  const shop = await member({ pin: 'role:shop' }, { 'role:shop': (msg, _, { custom }) => [msg.order, custom.order] })
+  const setUp = (instance) => {
+    instance.add('role:shop,cmd:order', function (msg, reply, { custom }) {
+      msg.order.self = msg.order
+      custom.order = msg.order
+      this.prior(msg, reply)
+    })
+  }
+  await declaring('role:shop', setUp, { pin: 'cmd:order', seeds: [shop.addr] })
+  const caller = await Gossip.start({ seed: shop.addr })
+  t.after(() => caller.close())
+  await until('all are known', async () => (await caller.services()).flatMap((it) => it.patterns).length === 2)
+  const order = { id: 7, self: '[Circular]' }
+  assert.deepEqual(await caller.act('role:shop,cmd:order', { order: { id: 7 } }), [order, order])
+})
+
 test("a client leaves its member's general actions to later priors", async () => {
   const front = await declaring('role:shop,cmd:order', (it) => add(it, { 'role:shop': () => ['stored'] }), { pin: 'role:shop' })
   const guard = await member({ pin: 'role:shop', seeds: [front.addr] })
