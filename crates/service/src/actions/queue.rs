@@ -412,7 +412,10 @@ impl Calls {
             let counts = |context: &&Context| context.pattern() == pattern && !context.is_waiting();
             let busy = self.waiting.values().map(|call| &call.context).filter(counts).count();
             if busy >= capacity {
-                return Some(format!("{busy} calls are already waiting for the application"));
+                return Some(format!(
+                    "{busy} calls are already waiting for the application; add a provider, or \
+                     raise the application's `capacity` if it has that option"
+                ));
             }
         }
         let unread_bytes: usize = self.unread.iter().map(|call| call.message.get().len()).sum();

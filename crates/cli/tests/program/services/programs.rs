@@ -339,7 +339,8 @@ fn calls_per_program_are_limited() {
     for reply in replies.iter().filter(|reply| reply["ok"] != true) {
         assert_eq!(
             refusal("overloaded", reply),
-            "128 calls are already waiting for the application"
+            "128 calls are already waiting for the application; add a provider, or raise the \
+             application's `capacity` if it has that option"
         );
         refused += 1;
     }
