@@ -9,7 +9,9 @@ use std::net::Shutdown;
 use socket2::SockRef;
 use strum::VariantArray;
 
+use crate::error::Error;
 use crate::protocol::logging::Subject;
+use crate::protocol::saving::IN_USE;
 
 // Parsing and checking settings.
 pub use crate::config::{at_most, check_host, resolve, with_port};
@@ -81,6 +83,15 @@ pub fn receive<T>(
 /// Returns whether a node runs in a simulation.
 pub fn is_simulated(node: &crate::node::Node) -> bool {
     node.threads().is_none()
+}
+
+/// Returns whether a start has failed because another process holds an address or the directory.
+pub fn is_in_use(error: &Error) -> bool {
+    match error {
+        Error::Bind { cause, .. } => cause.kind() == io::ErrorKind::AddrInUse,
+        Error::DataDir { problem, .. } => problem == IN_USE,
+        _ => false,
+    }
 }
 
 /// Shuts a connection down in both directions, as far as they are still open.

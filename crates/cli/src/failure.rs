@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io;
 
 use grapevine_cluster::Error;
+use grapevine_cluster::support::is_in_use;
 
 use crate::logging::note;
 
@@ -14,6 +15,8 @@ pub enum Failure {
     Usage(String),
     /// The agent rejected a request, and would do so again. The exit status is 1.
     Refused(String),
+    /// Another process holds an address, a directory or a control socket. The exit status is 1.
+    InUse(String),
     /// Any other failure. The exit status is 1.
     Failed(String),
     /// Standard output was closed by its reader. Nothing is printed, and the exit status is 0.
@@ -29,7 +32,10 @@ impl Failure {
     /// The message for the user, if there is one.
     pub fn text(&self) -> Option<&str> {
         match self {
-            Failure::Usage(text) | Failure::Refused(text) | Failure::Failed(text) => Some(text),
+            Failure::Usage(text)
+            | Failure::Refused(text)
+            | Failure::InUse(text)
+            | Failure::Failed(text) => Some(text),
             Failure::NobodyReads => None,
         }
     }
@@ -50,6 +56,7 @@ impl From<Error> for Failure {
                 let problem = problem.replace("`listen`", "--listen").replace("`bind`", "--bind");
                 Failure::Usage(format!("--{}: {problem}", setting.replace(['.', '_'], "-")))
             }
+            error if is_in_use(&error) => Failure::InUse(error.to_string()),
             error => Failure::failed(error),
         }
     }

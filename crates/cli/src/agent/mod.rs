@@ -49,6 +49,11 @@ const LEAVE_PATIENCE: std::ops::RangeInclusive<Duration> =
     Duration::from_secs(5)..=Duration::from_secs(30);
 const MAX_LEAVE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
+/// A file watcher restarts a program without waiting for its agent, so the next agent waits this
+/// long for its addresses and files. That covers a leave that tries to hand over shared keys.
+const PREDECESSOR_TIME: Duration = Duration::from_secs(3);
+const PREDECESSOR_PAUSE: Duration = Duration::from_millis(50);
+
 /// Signals within this time count as one.
 const SAME_SIGNAL: Duration = Duration::from_millis(250);
 /// Only the parent knows what these mean, so they are no sign that it is about to stop.
@@ -114,25 +119,29 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     }
     let leave_patience =
         settings.node.interval.clamp(*LEAVE_PATIENCE.start(), *LEAVE_PATIENCE.end());
-    services::check_addresses(&settings.service)?;
     let http = services::http_settings(args)?;
     let mut config = settings.node.clone();
     config.keyring = settings.key_file.as_ref().map(state::key_file::load).transpose()?;
     if let Some(command) = &args.seed_command {
         config.seed_lookups.push(seed_command::lookup(command, &settings.node));
     }
-    let control = bind_control(args, config.bind.port())?;
+    let deadline = args.follow_parent.then(|| Instant::now() + PREDECESSOR_TIME);
+    retry_if_in_use(deadline, || services::check_addresses(&settings.service, http.as_ref()))?;
+    let control = retry_if_in_use(deadline, || bind_control(args, config.bind.port()))?;
     let path = control.as_ref().map(|control| control.path.clone());
     let commands = Commands::new(args, path.clone(), for_calls)?;
     let ledger = Ledger::open(path.as_deref(), config.limits.keys);
     let (waiting, restored) = bounded(0);
     let awaited = Awaited::new(&ledger, &mut config.initial, waiting);
 
-    let (node, (parts, subscriptions)) = Builder::from(config).start_with(|node| {
-        let parts = Parts::start(node, settings, commands, http)?;
+    let prepare = |node: &Node| {
+        let parts = Parts::start(node, settings, commands.clone(), http.clone())?;
         let subscriptions = Subscriptions::new(node, &parts.service, hook.as_ref(), args);
         Ok((parts, subscriptions))
-    })?;
+    };
+    // This consumes `config`, so that its encryption keys are wiped once they are rotated out.
+    let start = move || Ok(Builder::from(config.clone()).start_with(prepare)?);
+    let (node, (parts, subscriptions)) = retry_if_in_use(deadline, start)?;
     configuration.log_differences();
     if path.is_none() && !args.stdio && settings.node.bind.port() == 0 {
         log::warn!(
@@ -191,6 +200,21 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     ended
 }
 
+/// Repeats a step of the start while another process holds what it needs, if there is a deadline.
+fn retry_if_in_use<T>(
+    deadline: Option<Instant>,
+    step: impl Fn() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    loop {
+        let has_time = deadline.is_some_and(|deadline| Instant::now() < deadline);
+        match step() {
+            Err(Failure::InUse(problem)) if has_time => log::debug!("trying again: {problem}"),
+            result => return result,
+        }
+        thread::sleep(PREDECESSOR_PAUSE);
+    }
+}
+
 fn thread_failed(error: io::Error) -> Failure {
     Failure::Failed(format!("cannot start a thread: {error}"))
 }
@@ -199,7 +223,11 @@ fn thread_failed(error: io::Error) -> Failure {
 fn bind_control(args: &AgentArgs, port: u16) -> Result<Option<Control>, Failure> {
     if let Some(path) = args.control.clone() {
         let group = args.control_group.as_deref().map(ControlGroup::find).transpose()?;
-        return Control::bind(path, group.as_ref()).map(Some).map_err(Failure::failed);
+        return match Control::bind(path, group.as_ref()) {
+            Ok(control) => Ok(Some(control)),
+            Err(control::Refusal::Taken(problem)) => Err(Failure::InUse(problem)),
+            Err(problem) => Err(Failure::failed(problem)),
+        };
     }
     if args.stdio || port == 0 {
         return Ok(None);
@@ -209,7 +237,7 @@ fn bind_control(args: &AgentArgs, port: u16) -> Result<Option<Control>, Failure>
     match prepared.and_then(|()| Control::bind(path, None)) {
         Ok(control) => Ok(Some(control)),
         // Otherwise commands for the default socket would reach the other agent.
-        Err(problem @ control::Refusal::Taken(_)) => Err(Failure::failed(problem)),
+        Err(control::Refusal::Taken(problem)) => Err(Failure::InUse(problem)),
         Err(problem) => {
             // The user did not request this socket, and a container may have no place for it.
             log::warn!("there is no control socket: {problem}");

@@ -13,14 +13,16 @@ use crate::failure::Failure;
 use crate::http::read_token;
 use crate::protocol::ReplyError;
 
+#[derive(Clone)]
 pub struct HttpSettings {
     pub listen: SocketAddr,
     pub token_file: Option<PathBuf>,
 }
 
 /// Reports an address that is in use, before other members learn of this node.
-pub fn check_addresses(config: &ServiceConfig) -> Result<(), Failure> {
-    for addr in [config.listen, config.listen_plain].into_iter().flatten() {
+pub fn check_addresses(config: &ServiceConfig, http: Option<&HttpSettings>) -> Result<(), Failure> {
+    let http = http.map(|http| http.listen);
+    for addr in [config.listen, config.listen_plain, http].into_iter().flatten() {
         TcpListener::bind(addr).map_err(|cause| Error::bind(addr, cause))?;
     }
     Ok(())

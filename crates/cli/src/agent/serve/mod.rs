@@ -25,6 +25,7 @@ use crate::output::{self, Output, Stopped};
 use crate::shell::{self, Groups};
 
 /// The commands, with the patterns that they answer.
+#[derive(Clone)]
 pub struct Commands {
     commands: Vec<(Pattern, String)>,
     /// How many commands may run concurrently for each pattern.
