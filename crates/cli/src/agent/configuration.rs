@@ -249,8 +249,10 @@ impl File {
                         self.at(line, "an initial key cannot contain `=`; use another name")
                     );
                 }
-                _ if id == "set_key_file" => {
-                    return Err(self.at(line, "move `key_file` above the line `[set]`"));
+                // Otherwise, a protection that was appended to the file would be silently off.
+                _ if ["set_key_file", "set_pin", "set_http_token_file"].contains(&&*id) => {
+                    let setting = &id["set_".len()..];
+                    return Err(self.at(line, &format!("move `{setting}` above the line `[set]`")));
                 }
                 value if prefix == "set." => {
                     push("set", format!("{}:={}", key.get_ref(), initial_value(value)))

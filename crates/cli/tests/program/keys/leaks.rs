@@ -167,11 +167,14 @@ fn log_filter_for_another_program_does_not_hide_that_an_agent_is_open() {
 }
 
 #[test]
-fn key_file_among_the_initial_keys_is_refused() {
+fn protection_among_the_initial_keys_is_refused() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, "[set]\nrole = 'web'\nkey_file = 'keys'\n").unwrap();
-    let mut command = agent_command(&["--config", file.path().to_str().unwrap()]);
-    assert!(Process::start(&mut command).end().misused().contains("move `key_file`"));
+    for setting in ["key_file", "pin", "http_token_file", "http-token-file"] {
+        fs::write(&file, format!("[set]\nrole = 'web'\n{setting} = 'a:b'\n")).unwrap();
+        let mut command = agent_command(&["--config", file.path().to_str().unwrap()]);
+        let advice = format!("line 3: move `{}`", setting.replace('-', "_"));
+        assert!(Process::start(&mut command).end().misused().contains(&advice));
+    }
 }
 
 #[test]
