@@ -8,9 +8,6 @@ pub mod skip;
 use std::thread;
 use std::time::{Duration, Instant};
 
-#[cfg(feature = "encryption")]
-use grapevine_cluster::keyring::{Keyring, SecretKey};
-
 /// The timeout of every wait.
 pub const LONG: Duration = secs(60);
 
@@ -40,10 +37,4 @@ pub fn is_keyed() -> bool {
 /// The number of reserved keys that a node has from its start: with pre-shared keys, their ids.
 pub fn reserved() -> u64 {
     is_keyed().into()
-}
-
-/// The key of every cluster, if encryption is enabled.
-#[cfg(feature = "encryption")]
-pub fn keyring() -> Option<Keyring> {
-    is_keyed().then(|| Keyring::new(SecretKey::from_bytes(&[0x5a; 32])))
 }

@@ -90,7 +90,7 @@ fn failed_member_is_removed_and_returns_with_the_same_key() {
         config.seeds = seeds;
         #[cfg(feature = "encryption")]
         {
-            config.keyring = crate::common::keyring();
+            config.keyring = crate::keyring();
         }
         let member = Builder::from(config).transport(socket.clone()).start().unwrap();
         member.set("service/web", "a").unwrap();

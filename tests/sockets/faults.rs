@@ -47,7 +47,7 @@ impl Faulty {
         config.seeds = seeds;
         #[cfg(feature = "encryption")]
         {
-            config.keyring = crate::common::keyring();
+            config.keyring = crate::keyring();
         }
         Builder::from(config).transport(self.clone()).start().unwrap()
     }

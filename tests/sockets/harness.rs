@@ -1,5 +1,7 @@
 //! Helpers for the tests with real sockets.
 
+#[cfg(feature = "encryption")]
+use grapevine_cluster::keyring::{Keyring, SecretKey};
 use grapevine_cluster::{Builder, MemberFilter, Node};
 use parking_lot::{RwLock, RwLockReadGuard};
 
@@ -13,10 +15,16 @@ pub fn with_others() -> RwLockReadGuard<'static, ()> {
     PROCESS.read()
 }
 
+/// The key of every cluster, if encryption is enabled.
+#[cfg(feature = "encryption")]
+pub fn keyring() -> Option<Keyring> {
+    crate::common::is_keyed().then(|| Keyring::new(SecretKey::from_bytes(&[0x5a; 32])))
+}
+
 pub fn quick() -> Builder {
     let builder = Node::builder().interval(ms(100));
     #[cfg(feature = "encryption")]
-    if let Some(keyring) = crate::common::keyring() {
+    if let Some(keyring) = keyring() {
         return builder.keyring(keyring);
     }
     builder

@@ -298,7 +298,7 @@ impl ServiceBuilder {
                     "the node is already running; remove `gossip` and the node's settings";
                 return Err(config("node", problem.to_owned()));
             }
-            if self.needs_keys && !has_keys(node) {
+            if self.needs_keys && node.security().keyring().is_none() {
                 let problem = "GRAPEVINE_KEY_FILE is set, but the node is already running without \
                                encryption; call `settings_from_env` on its builder too";
                 return Err(config("key_file", problem.to_owned()));
@@ -384,14 +384,4 @@ pub fn port_above(mut listen: SocketAddr) -> Result<SocketAddr, Error> {
     };
     listen.set_port(port);
     Ok(listen)
-}
-
-#[cfg(feature = "encryption")]
-fn has_keys(node: &Node) -> bool {
-    node.security().keyring().is_some()
-}
-
-#[cfg(not(feature = "encryption"))]
-fn has_keys(_: &Node) -> bool {
-    false
 }

@@ -36,9 +36,6 @@
 //! assert_eq!(sum.result, 5);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
-//!
-//! # Features
-//! - `encryption` (default): calls are encrypted whenever the node has a keyring.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), warn(clippy::needless_for_each))]

@@ -215,7 +215,6 @@ impl Sealer {
 }
 
 #[cfg(test)]
-#[cfg(feature = "encryption")]
 mod tests {
     use std::io::Write;
     use std::net::TcpListener;

@@ -418,7 +418,7 @@ impl Outbox {
     }
 }
 
-#[cfg(all(test, feature = "encryption"))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use std::net::{TcpListener, TcpStream};

@@ -1,16 +1,10 @@
 //! Encrypts service connections with the Noise protocol and the node's encryption keys. See
 //! docs/internals/PROTOCOL.md for the wire format.
 
-#[cfg(feature = "encryption")]
 mod noise;
-#[cfg(feature = "encryption")]
-mod ring;
-#[cfg(not(feature = "encryption"))]
-#[path = "none.rs"]
 mod ring;
 
 #[cfg(test)]
-#[cfg(feature = "encryption")]
 pub(crate) use noise::tests::sessions;
 pub(crate) use ring::{Keys, Protection, Session};
 

@@ -22,7 +22,7 @@ pub use relay::{Relay, Way};
 pub use wire::{Client, request};
 
 pub use crate::common::{LONG, is_keyed, until};
-use crate::common::{keyring, ms, skip};
+use crate::common::{ms, skip};
 
 /// Most tests hold a read lock. Tests that examine the whole process hold the write lock.
 static PROCESS: RwLock<()> = RwLock::new(());
@@ -64,10 +64,7 @@ pub fn set_encryption(node: &Node, encryption: Encryption) {
 
 /// Adds the keyring of this test run, if it has one.
 fn keyed(node: Builder) -> Builder {
-    match keyring() {
-        Some(keyring) => node.keyring(keyring),
-        None => node,
-    }
+    if is_keyed() { node.keyring(Keyring::new(key(0x5a))) } else { node }
 }
 
 /// A node that tolerates pauses of up to ten seconds, so a busy machine causes no false alarms.
