@@ -75,6 +75,7 @@ jobs:
           - .ci/explore advisories
           - .ci/explore scenarios
           - .ci/laptop
+          - .ci/oldest-dependencies
           - .ci/restricted
           - .ci/run macos
           - .ci/systems
