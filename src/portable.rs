@@ -4,6 +4,7 @@ use std::any::type_name;
 use std::fmt::Display;
 
 use base64ct::{Base64, Encoding};
+use serde::de::MapAccess;
 use serde::ser::{self, Error, Serialize, Serializer};
 
 use crate::msgpack::{MAX_DEPTH, Reader};
@@ -11,6 +12,15 @@ use crate::msgpack::{MAX_DEPTH, Reader};
 /// In JSON, bytes are an object with only this key, whose value is their Base64.
 pub const BYTES_KEY: &str = "$bytes";
 
+/// With its `arbitrary_precision` feature, `serde_json` passes the digits of a number as a map with
+/// only this key, unless the number is an integer that fits in 64 bits.
+const NUMBER_KEY: &str = "$serde_json::private::Number";
+/// The exact decimal form of a 64-bit float has at most this many significant digits.
+const MAX_FLOAT_DIGITS: usize = 767;
+
+/// Why a decimal is refused.
+pub const TOO_PRECISE: &str =
+    "a number has more digits than a 64-bit float can hold; round it, or write it as a string";
 /// Why an integer is refused.
 pub const INTEGER_TOO_LARGE: &str = "an integer doesn't fit in 64 bits; write it as a string";
 const NOT_FINITE: &str = "NaN and infinity are not supported; use null or a string instead";
@@ -26,6 +36,34 @@ const UNKNOWN_TYPE: &str = "it contains a type that other languages can't read; 
 /// Returns the bytes that an object with only this key and this string stands for, if any.
 pub(crate) fn tagged_bytes(key: &str, text: &str) -> Option<Vec<u8>> {
     if key == BYTES_KEY { Base64::decode_vec(text).ok() } else { None }
+}
+
+/// Whether a map from `A` with only this key stands for a number. It is data if it comes straight
+/// from a parser's map, but serde's buffers for tagged enums and flattened fields hide its origin.
+pub(crate) fn is_json_number<'de, A: MapAccess<'de>>(key: &str) -> bool {
+    if type_name::<A::Error>() == type_name::<rmp_serde::decode::Error>() {
+        return false;
+    }
+    let json_maps = ["serde_json::de::", "serde_json::value::"];
+    key == NUMBER_KEY && !json_maps.iter().any(|module| type_name::<A>().contains(module))
+}
+
+/// Whether the nearest float has these digits, either in its shortest form or when it is printed
+/// with as many digits, as C's `%.17g` does.
+pub fn fits_float(number: &str) -> bool {
+    let float = number.parse().unwrap_or(f64::INFINITY);
+    let digits = significant_digits(number);
+    if !float.is_finite() || digits.len() > MAX_FLOAT_DIGITS {
+        return false;
+    }
+    let decimals = digits.len().saturating_sub(1);
+    digits == significant_digits(&format!("{float:e}"))
+        || digits == significant_digits(&format!("{float:.decimals$e}"))
+}
+
+fn significant_digits(number: &str) -> String {
+    let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
+    mantissa.trim_matches(['-', '0', '.']).replace('.', "")
 }
 
 /// Whether `T` is one of the standard types for bytes, which serde treats as lists of numbers.

@@ -46,7 +46,7 @@ pub use crate::hostnames::{after_fork_in_child, after_fork_in_parent, before_for
 pub use crate::runtime::pollable::PollSignal;
 pub use crate::runtime::subscription::{Published, Subscribers};
 // The rules for values, which also apply to calls.
-pub use crate::portable::{BYTES_KEY, ExactNumbers, INTEGER_TOO_LARGE};
+pub use crate::portable::{BYTES_KEY, ExactNumbers, INTEGER_TOO_LARGE, TOO_PRECISE, fits_float};
 // Reading any serde data as JSON.
 pub use crate::value::{Json, JsonSeed};
 

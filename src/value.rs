@@ -13,7 +13,8 @@ use crate::error::Error;
 pub use crate::key::Key;
 use crate::msgpack::{self, Write as _};
 use crate::portable::{
-    BYTES_KEY, ExactNumbers, check_structure, is_bytes, is_messagepack, tagged_bytes,
+    BYTES_KEY, ExactNumbers, TOO_PRECISE, check_structure, fits_float, is_bytes, is_json_number,
+    is_messagepack, tagged_bytes,
 };
 
 /// The prefix of the keys that this library sets, for example to publish a service's actions.
@@ -428,10 +429,14 @@ impl<'de> Visitor<'de> for JsonSeed {
             };
             pairs.push((key, items.next_value_seed(self)?));
         }
-        if let [(Json::Text(key), Json::Text(text))] = &pairs[..]
-            && let Some(bytes) = tagged_bytes(key, text)
-        {
-            return Ok(Json::Bytes(bytes));
+        if let [(Json::Text(key), Json::Text(text))] = &pairs[..] {
+            if let Some(bytes) = tagged_bytes(key, text) {
+                return Ok(Json::Bytes(bytes));
+            }
+            if is_json_number::<A>(key) {
+                let float = text.parse().ok().filter(|_| fits_float(text));
+                return float.map(Json::Double).ok_or_else(|| de::Error::custom(TOO_PRECISE));
+            }
         }
         Ok(if self.keys > MAX_KEYS { Json::Text("…".to_owned()) } else { Json::Map(pairs) })
     }

@@ -8,21 +8,19 @@
 use std::collections::HashSet;
 
 use grapevine_cluster::Error;
-use grapevine_cluster::support::{INTEGER_TOO_LARGE, Json, JsonSeed, hide_value};
+use grapevine_cluster::support::{
+    INTEGER_TOO_LARGE, Json, JsonSeed, TOO_PRECISE, fits_float, hide_value,
+};
 use serde::de::DeserializeSeed;
 use serde::{Deserialize, Serialize};
 
 /// Leaves room for the reply around a value, within the 127 levels that serde_json accepts.
 pub(crate) const MAX_PORTABLE_DEPTH: usize = 100;
-/// The exact decimal form of a 64-bit float has at most this many significant digits.
-const MAX_FLOAT_DIGITS: usize = 767;
 
 /// Why a string is refused.
 #[doc(hidden)]
 pub const LONE_SURROGATE: &str = "a string contains a lone surrogate, which is half of a \
                                   character; cut strings between characters, or use bytes";
-const TOO_PRECISE: &str =
-    "a number has more digits than a 64-bit float can hold; round it, or write it as a string";
 const REPEATED_KEY: &str = "an object has the same key twice; remove one of them";
 
 /// Parses any JSON value. Lone surrogates become U+FFFD, and no key has a special meaning.
@@ -99,24 +97,6 @@ fn fits_integer(number: &str) -> bool {
     number.parse::<i64>().is_ok() || number.parse::<u64>().is_ok()
 }
 
-/// Whether the nearest float has these digits, either in its shortest form or when it is printed
-/// with as many digits, as C's `%.17g` does.
-fn fits_float(number: &str) -> bool {
-    let float = number.parse().unwrap_or(f64::INFINITY);
-    let digits = significant_digits(number);
-    if !float.is_finite() || digits.len() > MAX_FLOAT_DIGITS {
-        return false;
-    }
-    let decimals = digits.len().saturating_sub(1);
-    digits == significant_digits(&format!("{float:e}"))
-        || digits == significant_digits(&format!("{float:.decimals$e}"))
-}
-
-fn significant_digits(number: &str) -> String {
-    let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
-    mantissa.trim_matches(['-', '0', '.']).replace('.', "")
-}
-
 /// Parses a value typed by a user, either as JSON (such as `80` or `[1, 2]`) or as a plain string.
 ///
 /// A bare number is a number only if it has no exponent and prints back exactly as it was typed,
@@ -137,8 +117,7 @@ pub fn parse_typed(text: &str) -> serde_json::Value {
 
 fn prints_as(json: &serde_json::Value, text: &str) -> bool {
     let has_exponent = json.is_number() && text.contains('e');
-    !has_exponent
-        && grapevine_cluster::Value::encode(json).is_ok_and(|value| value.to_string() == text)
+    !has_exponent && parse_value(text).is_ok_and(|value| value.to_string() == text)
 }
 
 /// Parses a `T` that may borrow from `text`, after replacing lone surrogates with U+FFFD in place.

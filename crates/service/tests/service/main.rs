@@ -34,6 +34,7 @@ mod limits;
 mod misdelivery;
 mod moving;
 mod nested_failures;
+mod numbers;
 mod outliers;
 mod repeats;
 mod reserved;
