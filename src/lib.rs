@@ -27,6 +27,8 @@
 //!
 //! Install a logger, such as `env_logger` here. A node reports trouble through the `log` crate, so
 //! without one you won't hear of a duplicate name, an unprotected port or a node that is cut off.
+//! The log targets begin with `grapevine::`, so for details, set `RUST_LOG=grapevine=debug`, not
+//! `grapevine_cluster=debug`.
 //!
 //! # 2. Set a value
 //! A node writes only to its own map. Most serde types work as values, but a write fails if other

@@ -231,7 +231,8 @@ int gv_join(gv_node *node, const char *const *seeds, int timeout);
  *
  * Fails with "not_replicated" if a shared key that this node wrote hasn't reached any other member,
  * with "not_saved" if the last save to `data_dir` failed, or with "leave_unconfirmed" if too few
- * members confirmed in time. The node stops either way.
+ * members confirmed in time. The node stops either way. If every peer has already failed, as after
+ * a long partition, it succeeds without a confirmation, and the node's last messages are lost.
  */
 int gv_leave(gv_node *node, int timeout);
 

@@ -46,6 +46,9 @@ impl Node {
     /// has just failed, nobody can acknowledge it, so the call takes the full `timeout`. If every
     /// peer has left, a node with unsaved shared keys waits up to two intervals for a successor.
     ///
+    /// If every peer has already been reported as failed, as after a long partition, the leave
+    /// succeeds without an acknowledgment, and the node's last messages are lost.
+    ///
     /// The node stops being [ready](Node::health) at once. If it has services, they first finish
     /// their calls, for which they get all but a quarter of `timeout` (or a second, if that's less).
     ///

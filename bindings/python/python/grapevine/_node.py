@@ -499,7 +499,9 @@ class Node:
 
         Fails with "not_replicated" if a shared key that this node wrote hasn't reached any other
         member, with "not_saved" if the last save to `data_dir` failed, or with "leave_unconfirmed"
-        if too few members confirmed. The node stops either way.
+        if too few members confirmed. The node stops either way. If every peer has already failed,
+        as after a long partition, it succeeds without a confirmation, and the node's last messages
+        are lost.
 
         An attached node just withdraws its own offers and closes. The agent stays in the cluster.
         """
