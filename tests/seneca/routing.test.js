@@ -161,8 +161,8 @@ for (const agent of ['dedicated', 'shared']) {
   const skip = SENECA === 'seneca-3.27' && "@seneca/gateway doesn't load with this version's defaults"
   test(`random requests to a gateway only run versions of the allowed pattern, with ${agent} agents`, { skip }, async () => {
     const { random, oneOf, draw } = randomChoices()
-    const apps = Array.from({ length: 40 }, (_, index) => `a${index}`)
-    const drawPatterns = (count) => apps.flatMap((app) => Array.from({ length: count }, () => draw(app, ['x', 'x', 'x*', '*', '', '', ''])))
+    const apps = Array.from({ length: 50 }, (_, index) => `a${index}`)
+    const drawPatterns = (count, among = apps) => among.flatMap((app) => Array.from({ length: count }, () => draw(app, ['x', 'x', 'x*', '*', '', '', ''])))
     const { peer, place } = await startCluster('gateway')
     const runs = []
     const recording = (pattern, passesOn) =>
@@ -174,9 +174,13 @@ for (const agent of ['dedicated', 'shared']) {
 
     const front = await member({ pin: apps.filter(() => random() < 0.3).map((app) => ({ app })), ...place })
     const plain = seneca({ 'role:transport,hook:client,type:grapevine': () => ({ send: (_, reply) => reply({}) }) })
-    const local = drawPatterns(2)
+    // These apps declare many pins under an allowed one, which gives Seneca's router dead ends.
+    const crowded = apps.slice(30)
+    const local = [...drawPatterns(2), ...crowded.map((app) => ({ app })), ...drawPatterns(4, crowded)]
+    const pins = []
     for (const pattern of local) {
-      const isClient = random() < 0.4
+      const isClient = crowded.includes(pattern.app) || random() < 0.4
+      if (isClient) pins.push(pattern)
       for (const it of [front.instance, plain]) {
         if (isClient) it.client({ type: 'grapevine', pin: pattern })
         else it.add(pattern, it === plain ? (_, reply) => reply({}) : recording(pattern, random() < 0.7))
@@ -196,8 +200,9 @@ for (const agent of ['dedicated', 'shared']) {
       remote.push(...patterns)
     }
     const all = [...local, ...remote]
-    const allowed = apps.map((app) => oneOf(all.filter((it) => it.app === app)))
-    const allow = Object.fromEntries(allowed.map((it) => [nameOf(it), true]))
+    const allowed = apps.map((app) => (crowded.includes(app) ? { app } : oneOf(all.filter((it) => it.app === app))))
+    const denied = crowded.flatMap((app) => oneOf(pins.filter((it) => it.app === app && !includes(allowed, it))) ?? [])
+    const allow = Object.fromEntries([...allowed, ...denied].map((it) => [nameOf(it), allowed.includes(it)]))
     const ask = await gateway(front.instance, allow)
     const askPlain = await gateway(plain, allow)
 
@@ -215,11 +220,14 @@ for (const agent of ['dedicated', 'shared']) {
       const body = JSON.stringify({ ...fields, ...extra, request: requests.length })
       requests.push(body)
       const isRefused = (await ask(JSON.parse(body))) === 'not-allowed'
+      if (!isOdd && denied.some((it) => covers(it, fields))) assert(isRefused, `${body} matches a denied pin`)
 
-      // An ordinary request is only refused if it is ambiguous, or plain Seneca refuses it too.
+      // An ordinary request is only refused if it is ambiguous, if Seneca's router misses one of its
+      // pins, or if plain Seneca refuses it too.
       const matching = all.filter((it) => covers(it, fields))
       const isAmbiguous = matching.some((one) => matching.some((it) => !covers(one, it) && !covers(it, one)))
-      if (!isRefused || isOdd || isAmbiguous || matching.length === 0) continue
+      const missesPin = pins.some((it) => covers(it, fields) && !covers(it, route(local, fields) ?? {}))
+      if (!isRefused || isOdd || isAmbiguous || missesPin || matching.length === 0) continue
       if (matching.some((it) => local.includes(it))) assert.equal(await askPlain(JSON.parse(body)), 'not-allowed', body)
       else assert(!isAllowed(best(matching, fields)), body)
     }
