@@ -17,6 +17,7 @@ use crate::protocol::logging::Subject;
 use crate::protocol::{LogLine, Output};
 use crate::runtime::Runtime;
 use crate::runtime::resolver::Lookups;
+use crate::runtime::stable_addresses::StableAddresses;
 use crate::seed_lookup::SeedLookup;
 use crate::sync::{self, MutexGuard};
 
@@ -353,7 +354,9 @@ impl Seed {
 
 fn addresses_of_host(bound: SocketAddr) -> io::Result<Vec<Candidate>> {
     let interfaces = if_addrs::get_if_addrs()?;
-    let is_usable = |ip: IpAddr| can_send(bound, ip) && can_be_advertised(ip);
+    let stable = StableAddresses::read(bound);
+    let is_usable =
+        |ip| can_send(bound, ip) && can_be_advertised(ip) && stable.for_address(ip) == ip;
     let usable = interfaces.into_iter().filter(|interface| is_usable(interface.ip()));
     Ok(usable.map(|interface| (interface.ip(), interface.name)).collect())
 }
@@ -371,11 +374,12 @@ fn routes_to(seeds: &[Seed], bound: SocketAddr) -> Vec<IpAddr> {
     // The loopback interface is up long before the network. A node that settled for it could never
     // reach its other seeds.
     let is_local_cluster = seeds.iter().all(Seed::is_loopback);
+    let stable = StableAddresses::read(bound);
     let mut routes = Vec::new();
     for seed in seeds.iter().filter(|seed| is_local_cluster || !seed.is_loopback()) {
         for addr in seed.addrs.iter().filter(|addr| can_send(bound, addr.ip())) {
             if let Some(source) = route_to(*addr) {
-                routes.push(source);
+                routes.push(stable.for_address(source));
             }
         }
     }

@@ -10,6 +10,7 @@ mod port;
 mod resolver;
 pub(crate) mod saver;
 mod send_errors;
+mod stable_addresses;
 mod lock;
 pub(crate) mod subscription;
 #[cfg(test)]

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::process::Command;
 use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -71,6 +74,21 @@ impl Host {
         let length = prefix_length(address);
         ip(&format!("-n {} addr add {address}/{length} dev eth0 {options}", self.namespace))
             .unwrap();
+    }
+
+    /// Turns on IPv6 privacy extensions, and waits until the host has a temporary address.
+    pub fn add_temporary_address(&self) {
+        let name = &self.namespace;
+        let script = "cd /proc/sys/net/ipv6/conf/eth0; echo 2 > use_tempaddr; echo 0 > accept_dad";
+        let status = Command::new("ip").args(["netns", "exec", name, "sh", "-c", script]).status();
+        assert!(status.unwrap().success());
+        self.remove_address(self.ip);
+        ip(&format!("-n {name} addr add {}/64 dev eth0 nodad mngtmpaddr", self.ip)).unwrap();
+        let start = Instant::now();
+        while ip(&format!("-n {name} -6 addr show temporary -tentative")).unwrap().is_empty() {
+            assert!(start.elapsed() < Duration::from_secs(30), "{name} has no temporary address");
+            thread::sleep(Duration::from_millis(50));
+        }
     }
 
     pub fn remove_address(&self, address: IpAddr) {

@@ -1,6 +1,6 @@
 //! Nodes that bind to all addresses, and start before the network or DNS is ready.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use crate::host::{Family, PORT, address};
@@ -124,6 +124,23 @@ pub fn late_dns(name: &str) {
     network.hosts[1].add_hostname(SEED_NAME, network.hosts[SEED].ip);
     let joined = network.agree(&[SEED, 1], LONG);
     network.say(&format!("started in {started:.2?}; joined {joined:.2?} after DNS was up"));
+}
+
+/// The system prefers to send from a temporary address. Two of the nodes are their own seeds.
+pub fn temporary_addresses(name: &str) {
+    let mut network = Network::new(name, Family::V6);
+    let all = [SEED, 1, 2];
+    let setup = Setup {
+        bind: SocketAddr::from((Ipv6Addr::UNSPECIFIED, PORT)),
+        seeds: vec![network.peer(SEED), network.peer(1)],
+        ..network.setup.clone()
+    };
+    for index in all {
+        network.hosts[index].add_temporary_address();
+        network.hosts[index].start(&setup);
+    }
+    let joined = network.agree(&all, LONG);
+    network.say(&format!("joined at their stable addresses in {joined:.2?}"));
 }
 
 fn start_with_seeds(network: &mut Network, index: usize, seeds: &[&str]) {

@@ -41,6 +41,7 @@ pub const SCENARIOS: &[Scenario] = &[
     ("boot-wrong-address", booting::wrong_address_at_first),
     ("boot-seed-on-bridge", booting::seed_with_only_a_bridge),
     ("boot-silent-dns", booting::silent_dns),
+    ("boot-temporary-addresses", booting::temporary_addresses),
     ("join-ipv4", |name| join::join(name, Family::V4)),
     ("join-ipv6", |name| join::join(name, Family::V6)),
 ];
