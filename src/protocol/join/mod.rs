@@ -41,6 +41,8 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that hasn't joined after this time falls back on its saved table, and on the
 /// actions that it knows.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time between warnings about lost seeds. They do no harm until a node starts.
+const LOST_SEEDS_REMINDER: Duration = Duration::from_secs(3_600);
 /// A contact that comes back later than this is a replay.
 const MAX_ECHO_DELAY: Duration = Duration::from_millis(50);
 
@@ -88,6 +90,7 @@ pub(super) struct Joiner {
     borrowed_seeds: BorrowedSeeds,
     reconnect: Reconnect,
     warnings: Limiter,
+    lost_seeds_warnings: Limiter,
 }
 
 impl Joiner {
@@ -111,6 +114,7 @@ impl Joiner {
             borrowed_seeds: BorrowedSeeds::default(),
             reconnect: Reconnect::new(),
             warnings: Limiter::default(),
+            lost_seeds_warnings: Limiter::default(),
         };
         joiner.start(cx);
         joiner
@@ -682,15 +686,33 @@ impl Joiner {
         }
         // A hostname often stops resolving for a moment while its host is replaced.
         let mut lookups = seeds.iter().filter(|seed| seed.is_paced());
-        if let Some(problem) = lookups.find_map(|seed| seed.lookup_problem(cx.now))
-            && self.warnings.allows_once_a_minute(cx.now)
-        {
+        let Some(problem) = lookups.find_map(|seed| seed.lookup_problem(cx.now)) else {
+            return self.warn_of_lost_seeds(cx);
+        };
+        if self.warnings.allows_once_a_minute(cx.now) {
             log_at!(
                 cx.out,
                 Warn,
                 Join,
                 "{problem}; until that is fixed, this node can't find new seeds, and may be \
                  unable to join after a restart; will retry"
+            );
+        }
+    }
+
+    /// Seeds that are beyond a partition look just like seeds that have crashed.
+    fn warn_of_lost_seeds(&mut self, cx: &mut Context) {
+        let Some(outage) = self.reconnect.long_outage(cx.now) else { return };
+        if self.lost_seeds_warnings.allows(cx.now, LOST_SEEDS_REMINDER, 1) {
+            let reports: Vec<String> = self.initial.seeds.iter().map(|it| it.report(cx)).collect();
+            log_at!(
+                cx.out,
+                Warn,
+                Join,
+                "none of this node's seeds has worked for {} min: {}; it may be unable to join \
+                 after a restart, so make a seed reachable again, or replace the seeds",
+                outage.as_secs() / 60,
+                reports.join("; ")
             );
         }
     }

@@ -29,6 +29,10 @@ const MAX_FAILED_CONTACTS: f64 = 32.0;
 /// The average number of intervals between routine seed checks. Larger clusters use a longer
 /// period, so that the cluster as a whole makes about one check per interval.
 const ROUTINE_INTERVALS: usize = 60;
+/// An outage of all seeds is reported once it has lasted this long, and for this many routine
+/// checks. Time alone proves nothing, because a member of a large cluster rarely looks.
+const MIN_OUTAGE: Duration = Duration::from_secs(180);
+const MIN_OUTAGE_CHECKS: usize = 3;
 
 #[derive(Debug)]
 pub(super) struct Reconnect {
@@ -38,6 +42,14 @@ pub(super) struct Reconnect {
     intervals_between_routines: usize,
     /// One of this node's last peers, if they have all failed. This outlasts the grace period.
     pub(super) lost_peer: Option<PeerAddr>,
+    outage: Option<Outage>,
+}
+
+/// A time in which none of the seeds works.
+#[derive(Debug)]
+struct Outage {
+    since: Instant,
+    routine_checks: usize,
 }
 
 impl Reconnect {
@@ -47,6 +59,7 @@ impl Reconnect {
             intervals_since_routine: 0,
             intervals_between_routines: 1,
             lost_peer: None,
+            outage: None,
         }
     }
 
@@ -71,6 +84,15 @@ impl Reconnect {
         let peers = cx.members.alive().len();
         let is_searcher = cx.rng.usize(..=peers) < SEARCHERS;
         let is_routine = self.is_routine_due(peers, &mut cx.rng);
+        // This comes first, because contacting an address again discards its last answer.
+        if self.is_outage(cx, seeds) {
+            let outage = self.outage.get_or_insert(Outage { since: cx.now, routine_checks: 0 });
+            if is_routine {
+                outage.routine_checks += 1;
+            }
+        } else {
+            self.outage = None;
+        }
         let mut are_all_lost = true;
         let mut due = Vec::new();
         for (index, seed) in seeds.iter().enumerate() {
@@ -114,6 +136,25 @@ impl Reconnect {
         {
             remembered.contact(cx, contacts, 1);
         }
+    }
+
+    /// How long no seed has worked, if that is long enough to report.
+    pub(super) fn long_outage(&self, now: Instant) -> Option<Duration> {
+        let outage = self.outage.as_ref()?;
+        let length = now - outage.since;
+        (outage.routine_checks >= MIN_OUTAGE_CHECKS && length >= MIN_OUTAGE).then_some(length)
+    }
+
+    /// Whether no seed would work for a node that starts now, and so has no earlier lookups to go
+    /// by. A node that is cut off from its peers can't tell.
+    fn is_outage(&self, cx: &Context, seeds: &[Seed]) -> bool {
+        let members = &cx.members;
+        let is_useless =
+            |seed: &Seed| self.is_lost(seed, members) || seed.lookup_problem(cx.now).is_some();
+        let expects_peers = !members.alive().is_empty() || self.lost_peer.is_some();
+        let hears_peer =
+            || members.alive().iter().any(|it| is_in_touch(members, &self.silent, *it));
+        !seeds.is_empty() && seeds.iter().all(is_useless) && (!expects_peers || hears_peer())
     }
 
     /// Whether a seed leads to no live member.

@@ -6,6 +6,7 @@ mod deployment;
 mod joining;
 mod leaving;
 mod lookups;
+mod lost_seeds;
 mod names;
 mod owners;
 mod readiness;
