@@ -357,6 +357,13 @@ gv_member **gv_spread_owners(gv_node *node, const char *key, int count, const gv
  */
 double gv_ping(gv_node *node, const char *member, int timeout);
 
+/*
+ * Makes every member forget a peer that has failed or left, along with its map, without waiting for
+ * the `grace` period. `member` is a name or address. Fails with "still_alive", or with
+ * "unknown_peer" if this node doesn't know it. If the peer does come back, it is added again.
+ */
+int gv_forget(gv_node *node, const char *member);
+
 /* --- Watching keys --- */
 
 typedef enum gv_change_kind { GV_ADDED = 0, GV_UPDATED = 1, GV_REMOVED = 2 } gv_change_kind;

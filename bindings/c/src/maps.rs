@@ -291,6 +291,17 @@ pub unsafe extern "C" fn gv_ping(node: *mut gv_node, member: *const c_char, time
     })
 }
 
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_forget(node: *mut gv_node, member: *const c_char) -> c_int {
+    run(|| {
+        let node = borrow(node)?;
+        // SAFETY: the caller follows the contract in grapevine.h.
+        let member = unsafe { text("member", member) }?;
+        node.node_for(Read::Cluster)?.forget(&*member)?;
+        Ok(0)
+    })
+}
+
 fn member_of(info: &Member, texts: &mut Texts) -> gv_member {
     gv_member {
         peer: texts.put(&info.peer.to_string()),

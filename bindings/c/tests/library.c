@@ -311,6 +311,18 @@ static void zones_spread_owners_and_members_answer_pings(void) {
     gv_close(one);
 }
 
+static void member_that_has_left_can_be_forgotten(void) {
+    gv_node *node = start_in_zone("stays", "a", NULL);
+    gv_node *other = start_in_zone("goes", "a", gv_addr(node));
+    CHECK(gv_leave(other, LONG) == 0);
+    gv_close(other);
+    CHECK(gv_forget(node, "goes") == 0);
+    gv_member **members = gv_members(node, NULL);
+    CHECK(members && members[0] && !members[1]);
+    gv_free(members);
+    gv_close(node);
+}
+
 /* Checks that a list holds only the member with this name, or none if it is NULL, and frees it. */
 static int is_only(gv_member **members, const char *name) {
     CHECK(members);
@@ -707,6 +719,7 @@ int main(int argc, char **argv) {
         a_slow_subscriber_is_told_how_many_it_missed();
     members_are_selected_by_name_and_as_owners(first);
     zones_spread_owners_and_members_answer_pings();
+    member_that_has_left_can_be_forgotten();
     filters_select_members();
     actions_are_called_from_the_other_node(first, second);
     calls_that_timed_out_are_skipped(first, second);

@@ -50,6 +50,14 @@ for (const [kind, open] of Object.entries(KINDS)) {
       await assert.rejects(node.ping('nobody'), { code: 'unknown_peer' })
     })
 
+    test('forgets a member that has gone', async (t) => {
+      const { node, other } = await pair(t)
+      await other.leave()
+      await until('it has left', async () => (await node.members({ states: ['left'] })).length === 1)
+      await node.forget('there')
+      assert.equal((await node.members()).length, 1)
+    })
+
     test('selects members with typed filters', async (t) => {
       const { node } = await pair(t)
       const far = await start(t, { name: 'far', zone: 'eu-b', seed: node.addr, set: { port: 80 } })

@@ -35,6 +35,7 @@ async function check(node, row) {
     shared_list: () => node.shared.list(key).then(values),
     publish: () => node.topic(key).publish(value),
     ping: () => node.ping(key),
+    forget: () => node.forget(key),
     join: () => node.join(key, { timeout: 20 }),
     act: () => node.act(key),
     tell_all: () => node.tellAll(key),

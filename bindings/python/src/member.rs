@@ -144,6 +144,10 @@ impl Member {
         plain(py, &owners)
     }
 
+    fn forget(&self, member: &str) -> Result<()> {
+        Ok(self.read(Read::Cluster, |it| it.node().forget(member))??)
+    }
+
     fn services(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         #[derive(Serialize)]
         struct Line {

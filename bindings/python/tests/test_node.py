@@ -97,6 +97,15 @@ def test_ping(node, other):
     assert code_of(node.ping, "nobody") == "unknown_peer"
 
 
+def test_survivor_confirms_writes_again_once_it_has_forgotten_its_peer(node, other):
+    other.stop()
+    until(lambda: node.members(states=["failed"]))
+    assert code_of(node.shared.set, "mode", "slow", wait=True, timeout=0.2) == "not_replicated"
+    node.forget("other")
+    assert [it.name for it in node.members()] == ["subject"]
+    node.shared.set("mode", "fast", wait=True)
+
+
 def test_watch_and_events(node, other):
     with pytest.raises(TypeError, match="node.topic"):
         node.subscribe("news")

@@ -652,6 +652,9 @@ class Agent:
         reply = self._query("owners", {"filter": filter}, key=key, count=count, spread=spread)
         return reply["members"]
 
+    def forget(self, member: str) -> None:
+        self._query("forget", peer=member)
+
     def services(self) -> Any:
         return self._query("services")["services"]
 

@@ -200,6 +200,15 @@ class Node:
         answer = yield self._member.ping(member, milliseconds(timeout))
         return float(answer["round_trip_ms"]) / 1000
 
+    def forget(self, member: str) -> None:
+        """Makes every member forget a peer that has failed or left, along with its map.
+
+        That happens anyway after the `grace` period. `member` is a name or address. Fails with
+        "still_alive", or with "unknown_peer" if this node doesn't know it. If the peer does come
+        back, it is added again.
+        """
+        self._read(self._member.forget, member)
+
     def subscribe(self, *mistake: NoReturn, prefix: str = "") -> Events:
         """Yields the current state as events, then live events. `prefix` filters key events."""
         if mistake:

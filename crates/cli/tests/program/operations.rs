@@ -158,6 +158,7 @@ fn perform(service: &Service, row: &Row) -> Result<Value, Code> {
         "shared_list" => each(&json!(shared.list(key)), "value"),
         "publish" => node.topic(key)?.publish(&row.value).map(|()| Value::Null)?,
         "ping" => json!(node.ping(key, LONG)?),
+        "forget" => node.forget(key).map(|()| Value::Null)?,
         "join" => node.join([key], Duration::from_millis(20)).map(|()| Value::Null)?,
         "act" => service.act(key)?,
         "tell_all" => json!(service.call(key).tell_all()?),
