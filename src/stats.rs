@@ -261,7 +261,8 @@ pub struct Stats {
     pub messages_published: u64,
     /// The number of messages on all topics, including this node's, since it first used a topic.
     pub messages_received: u64,
-    /// The number of times that messages may have been lost on their way to this node.
+    /// The number of times that messages may have been lost on their way to this node, or were
+    /// dropped because a subscriber's queue was full.
     pub message_losses: u64,
     /// The number of times that publishing was held back by this node's backlog of messages.
     pub publish_waits: u64,

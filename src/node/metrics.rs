@@ -56,10 +56,11 @@ fn write(node: &Node) -> String {
         (label("state", state), members.iter().filter(|member| state_of(member) == state).count())
     });
     text.family("members", "gauge", "Known members by state, including this node.", counts);
-    // A series must not appear twice, and two members may share a name.
+    // A series must not appear twice, and two members may share a name. Unrounded, a tiny φ would
+    // have hundreds of digits.
     let phi: BTreeMap<_, _> = members
         .iter()
-        .filter_map(|member| Some((label("peer", &member.name), member.phi?)))
+        .filter_map(|member| Some((label("peer", &member.name), format!("{:.3}", member.phi?))))
         .collect();
     text.family(
         "member_phi",

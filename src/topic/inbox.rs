@@ -277,6 +277,7 @@ impl Inbox {
             let mut subscribers = subscribers.lock();
             subscribers.publish(&Delivery::Message(message));
             if let Some(overflow) = subscribers.take_overflow() {
+                maps.stats().message_losses += 1;
                 let text = format_args!("a subscriber to {name:?} is losing messages: {overflow}");
                 maps.log(Symptom::MessageOverflow, text);
             }

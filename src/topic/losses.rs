@@ -78,10 +78,7 @@ impl Losses {
             });
             if let Some(Doubt { departure, .. }) = overdue {
                 has_lost = true;
-                let peer = departure.peer;
-                let name = maps.members().label(peer);
-                let fate = if departure.has_left { "left" } else { "failed or restarted" };
-                log_loss(maps, format_args!("the publisher {name} has {fate}"));
+                log_departure(maps, departure);
             }
             questions = self.doubts.values().map(|doubt| doubt.at(now)).collect();
         }
@@ -140,6 +137,16 @@ impl Losses {
 
 pub(super) fn log_loss(maps: &mut Maps<'_>, cause: fmt::Arguments<'_>) {
     maps.log(Symptom::MessageLoss, format_args!("subscribers may have missed messages: {cause}"));
+}
+
+fn log_departure(maps: &mut Maps<'_>, departure: &Departure) {
+    if departure.is_unknown() {
+        let cause = "members were out of touch, and a publisher may have gone unnoticed";
+        return log_loss(maps, format_args!("{cause}"));
+    }
+    let name = maps.members().label(departure.peer);
+    let fate = if departure.has_left { "left" } else { "failed or restarted" };
+    log_loss(maps, format_args!("the publisher {name} has {fate}"));
 }
 
 impl Doubt {

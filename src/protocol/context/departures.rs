@@ -229,6 +229,11 @@ impl Departure {
     pub(crate) fn has_published(&self) -> bool {
         self.version > 0
     }
+
+    /// Whether it only [stands in](unknown) for other departures.
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.peer == PeerAddr::LOWEST
+    }
 }
 
 impl KnownDeparture {

@@ -476,7 +476,8 @@ impl Join {
                           not be among its own seeds, so give every member the same list";
             parts.push(format!("no established member has confirmed the member list ({advice})"));
         } else if self.seeds.iter().any(Seed::has_silent_address) {
-            let causes = "no node is running there, UDP is blocked, or the encryption keys differ";
+            let causes = "no node is running there, UDP is blocked, the encryption keys differ, \
+                          or encryption hides that the cluster names differ";
             parts.push(format!("perhaps {causes}"));
             let is_on_loopback = cx.me().ip().is_loopback();
             if is_on_loopback && self.seeds.iter().any(Seed::has_silent_loopback_address) {

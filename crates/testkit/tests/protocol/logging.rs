@@ -1,6 +1,7 @@
 //! A node explains its decisions, and says nothing while there are none.
 
 use grapevine_cluster::Node;
+use grapevine_cluster::keyring::{Keyring, SecretKey};
 use grapevine_cluster::sim::{DiskFaults, Faults, Link, Sim};
 use grapevine_testkit::nodes::{addr, at, cluster, member};
 use grapevine_testkit::{ms, secs, unchecked_sim};
@@ -98,6 +99,40 @@ fn value_that_is_too_large_for_a_reader_is_named() {
     nodes[1].set("report", "x".repeat(5_000)).unwrap();
     sim.run_for(secs(5));
     assert_says(&sim, &["WARN", "\"report\" of m1", "5003 bytes"]);
+}
+
+#[test]
+fn silent_seed_may_have_another_cluster_name_if_both_are_encrypted() {
+    let sim = unchecked_sim(1);
+    let keyring = Keyring::new(SecretKey::generate().unwrap());
+    let _seed = sim.start(at(0).keyring(keyring.clone()).cluster("shop")).unwrap();
+    let node = sim.start(member("m1", 1).keyring(keyring).cluster("shops")).unwrap();
+    let error = node.wait_joined(secs(10)).unwrap_err().to_string();
+    assert!(error.contains("does not answer") && error.contains("cluster names differ"), "{error}");
+}
+
+#[test]
+fn loss_after_a_long_partition_names_no_publisher_if_none_is_known() {
+    let (sim, nodes) = recorded_cluster(3);
+    let _subscriber = nodes[0].topic("news").unwrap().subscribe();
+    nodes[2].topic("news").unwrap().publish("hello").unwrap();
+    sim.isolate(nodes[2].addr());
+    sim.run_for(secs(300));
+    sim.heal();
+    sim.run_for(secs(30));
+    assert_says(&sim, &["may have missed messages: members were out of touch"]);
+    assert_eq!(count(&sim, &["[::]:0"]), 0);
+}
+
+#[test]
+fn phi_is_rounded_in_the_metrics() {
+    let (sim, nodes) = recorded_cluster(2);
+    for _ in 0..20 {
+        sim.run_for(ms(100));
+        let metrics = nodes[0].metrics();
+        let line = metrics.lines().find(|it| it.starts_with("grapevine_member_phi{")).unwrap();
+        assert!(line.len() < 40, "{line}");
+    }
 }
 
 #[test]

@@ -529,6 +529,7 @@ fn slow_subscriber_is_told_how_many_messages_it_missed() {
     reader.read();
     assert!(reader.missed > 0);
     reader.assert_has(&nodes[0], reader.missed..20_000);
+    assert_eq!(nodes[1].stats().message_losses, reader.missed);
 }
 
 /// serf#71, #465 and #692, and consul#571: old events were replayed after a join or a restart.
