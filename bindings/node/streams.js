@@ -65,7 +65,7 @@ class Stream {
       deadline.throwIfAborted()
       if (this.#problem) throw copyOf(this.#problem)
       if (await this.#waiters.wait(deadline)) continue
-      const text = "the agent hasn't sent all entries; `grapevine wait-joined` shows why"
+      const text = "the agent hasn't sent all entries; `waitJoined` shows why"
       throw refused(this.#link.agent ? 'not_joined' : 'no_agent', text)
     }
   }

@@ -142,7 +142,7 @@ impl FromStr for SecretKey {
             let problem = format!(
                 "a string of {len} characters is not a key; \
                  expected 32 bytes in base64 ({TEXT_BYTES} characters), \
-                 as printed by `grapevine keygen`"
+                 as printed by `grapevine keygen` or `openssl rand -base64 32`"
             );
             Error::Keyring { problem }
         };
@@ -152,7 +152,8 @@ impl FromStr for SecretKey {
                 return Err(problem());
             }
             if decoded.ct_eq(&[0; KEY_BYTES]).into() {
-                let problem = "the key is all zeros; create one with `grapevine keygen`";
+                let problem = "the key is all zeros; create one with `grapevine keygen` or \
+                               `openssl rand -base64 32`";
                 return Err(Error::Keyring { problem: problem.to_owned() });
             }
             Ok(())

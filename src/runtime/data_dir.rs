@@ -77,7 +77,8 @@ impl DataDir {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Err(io::Error::other(
                 "the directory or its lock file was removed or replaced; back up the shared keys \
-                 with `grapevine shared export`, and then restart the node",
+                 with `grapevine shared export` on any agent in the cluster (start one if there is \
+                 none), and then restart the node",
             )),
         }
     }

@@ -26,8 +26,8 @@ pub fn value_from_json(text: &str) -> Result<Value, Error> {
 pub fn value_from_text(text: &str) -> Result<Value, Error> {
     match parse(text) {
         Err(error) if starts_like_json(text) => Err(Error::encode(format!(
-            "it looks like JSON, but is invalid ({error}); fix it, or to store this text, use the \
-             CLI's --raw or write it as a JSON string"
+            "it looks like JSON, but is invalid ({error}); fix it, or to store this text, write it \
+             as a JSON string, or use --raw if the command has that option"
         ))),
         _ if parse_typed(text) == text => Value::encode(text),
         _ => value_from_json(text),

@@ -63,7 +63,8 @@ impl Parser {
         let Some(key) = parse_bytes::<SecretKey>(text) else {
             return Err(format!(
                 "line {line} is not a key; expected 32 bytes in base64 (44 characters), \
-                 as printed by `grapevine keygen` and not all zeros; comments start with #"
+                 as printed by `grapevine keygen` or `openssl rand -base64 32`, and not all \
+                 zeros; comments start with #"
             ));
         };
         if let Some((before, _)) = self.keys.iter().find(|(_, other)| *other == key) {
@@ -84,7 +85,8 @@ impl Parser {
     fn into_keyring(self) -> Result<Keyring, String> {
         let mut keys = self.keys.into_iter().map(|(_, key)| key);
         let Some(primary) = keys.next() else {
-            return Err("there is no key in the file; add one with `grapevine keygen`".to_owned());
+            let advice = "add one with `grapevine keygen` or `openssl rand -base64 32`";
+            return Err(format!("there is no key in the file; {advice}"));
         };
         let encryption = self.encryption.map_or(Encryption::Require, |(_, mode)| mode);
         let mut keyring = Keyring::new(primary).with_encryption(encryption);

@@ -156,7 +156,9 @@ impl KeyFile {
     fn text(&self) -> Result<Zeroizing<Vec<u8>>, String> {
         let cannot = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => {
-                "the file does not exist; create it with `grapevine keygen --output`".to_owned()
+                "the file does not exist; create it with `grapevine keygen --output`, or save the \
+                 output of `openssl rand -base64 32` with mode 600"
+                    .to_owned()
             }
             io::ErrorKind::PermissionDenied => {
                 format!("cannot read the file: {error}; make the node's user its owner")

@@ -142,7 +142,8 @@ impl Saved {
             return Err(format!(
                 "it belongs to the cluster {:?}, but this node is in {cluster:?}; correct \
                  `cluster`, or remove the files `{TABLE}` and `{PEERS}` (to keep the shared keys, \
-                 first start with the old name and run `grapevine shared export`)",
+                 first start with the old name, and run `grapevine shared export` on an agent in \
+                 that cluster)",
                 foreign.cluster
             ));
         }

@@ -219,7 +219,8 @@ impl Saver {
                 Warn,
                 Storage,
                 "{} was removed or replaced, so this node is saving its shared keys again; keep \
-                 cleanup jobs out of the directory, and restore backups with `shared import`",
+                 cleanup jobs out of the directory, and restore backups by running \
+                 `grapevine shared import` on an agent",
                 self.path.join(TABLE).display()
             );
         }

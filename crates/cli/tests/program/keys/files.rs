@@ -92,7 +92,7 @@ fn invalid_key_files_are_refused() {
     assert!(
         start(&missing)
             .failed()
-            .ends_with("the file does not exist; create it with `grapevine keygen --output`")
+            .contains("the file does not exist; create it with `grapevine keygen --output`")
     );
     let pipe = folder.path().join("pipe");
     make_pipe(&pipe);
