@@ -454,9 +454,16 @@ pub struct Member {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub phi: Option<f64>,
     /// What this node has measured about its path to the member. `None` if it has no measurement,
-    /// or the member has failed or left.
+    /// or the member is [`indirect`](Member::indirect), has failed or has left.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<PathStats>,
+    /// Whether this node hasn't heard from the member for about ten intervals and at least ten
+    /// seconds, although other members still do. A firewall rule or a route is probably missing.
+    ///
+    /// Only the member's observers can tell, so `false` doesn't mean that the path works. Use
+    /// [`Node::ping`](crate::node::Node::ping) to find out.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub indirect: bool,
     /// The latest version of the member's map that has reached this node.
     pub version: u64,
     /// How many of the member's keys this node can read, not counting reserved keys.

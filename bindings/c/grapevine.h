@@ -104,6 +104,9 @@ typedef struct gv_member {
     double min_rtt;      /* the shortest recent round-trip time */
     int64_t path_age;    /* the time since the latest measurement */
     int congested;       /* 1 if the path has just had a long or overflowing queue, otherwise 0 */
+    /* 1 if this node only hears the member through others, so the path is probably blocked. Only
+     * the member's observers can tell, so use gv_ping to check other paths. */
+    int indirect;
 } gv_member;
 
 /*

@@ -28,6 +28,9 @@ impl Node {
 /// Summarizes the paths to live peers, because a series for each would grow with the cluster.
 fn write_paths(text: &mut Text, members: &[Member]) {
     let alive = members.iter().filter(|member| member.state == MemberState::Alive);
+    let indirect = alive.clone().filter(|member| member.indirect).count();
+    let help = "Live peers that this node observes, but only hears through other members.";
+    text.single("indirect_peers", "gauge", help, indirect);
     let paths = alive.filter_map(|member| member.path).filter(|path| path.age.as_secs() < 60);
     let congested = paths.clone().filter(|path| path.congested).count();
     text.single("congested_paths", "gauge", "Live peers whose path is congested.", congested);

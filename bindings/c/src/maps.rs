@@ -57,6 +57,7 @@ pub struct gv_member {
     min_rtt: f64,
     path_age: i64,
     congested: c_int,
+    indirect: c_int,
 }
 
 #[unsafe(no_mangle)]
@@ -316,6 +317,7 @@ fn member_of(info: &Member, texts: &mut Texts) -> gv_member {
         since: whole_milliseconds(info.since),
         suspected: c_int::from(info.suspected),
         duplicate: c_int::from(info.duplicate),
+        indirect: c_int::from(info.indirect),
         name: texts.put(&info.name.to_string()),
         zone: info.zone.as_deref().map_or(std::ptr::null(), |zone| texts.put(zone)),
         rtt: info.path.map_or(-1.0, |path| path.rtt.as_secs_f64() * 1e3),

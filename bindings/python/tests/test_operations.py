@@ -3,13 +3,16 @@
 import concurrent.futures
 import copy
 import ctypes
+import itertools
 import json
 import os
+import subprocess
+import sys
 import time
 from functools import partial
 
 import pytest
-from conftest import LONG, ROOT, Agent
+from conftest import LONG, ROOT, Agent, until
 
 from grapevine import Error, Node, attach
 
@@ -130,6 +133,9 @@ class CMember(ctypes.Structure):
         *fields(ctypes.c_uint64, "generation since"),
         *fields(ctypes.c_int, "suspected duplicate"),
         *fields(ctypes.c_char_p, "name zone"),
+        *fields(ctypes.c_double, "rtt min_rtt"),
+        *fields(ctypes.c_int64, "path_age"),
+        *fields(ctypes.c_int, "congested indirect"),
     ]
 
 
@@ -206,3 +212,31 @@ def test_c_operations(other, request):
     request.addfinalizer(partial(c, "close", None, node))
     join = partial(c, "join", ctypes.c_int, node, texts(other.addr), LONG * 1000)
     check_operations(other, partial(in_c, node), join)
+
+
+@needs_c
+def test_blocked_path_is_marked_in_python_and_c():
+    if subprocess.run("unshare -rn nft list ruleset", shell=True).returncode != 0:
+        pytest.skip("needs a network namespace and nft")
+    script = "import test_operations; test_operations.block_a_path()"
+    command = ["unshare", "-rn", sys.executable, "-c", script]
+    subprocess.run(command, cwd=os.path.dirname(__file__), check=True)
+
+
+def block_a_path():
+    rules = """table ip test { chain in { type filter hook input priority 0;
+        ip saddr { 127.0.0.2, 127.0.0.3 } ip daddr { 127.0.0.2, 127.0.0.3 } drop; }; }"""
+    subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+    with Node() as bridge, Node(bind="127.0.0.2:0", seed=bridge.addr, name="python") as node:
+        settings = texts("bind", "127.0.0.3:0", "seed", bridge.addr, "name", "c")
+        c_node = ctypes.c_void_p(c("start", ctypes.c_void_p, settings))
+        until(lambda: len(node.members(states=["alive"])) == 3)
+        subprocess.run(["nft", rules], check=True)
+
+        def indirect_in_c():
+            members = c("members", ctypes.POINTER(ctypes.POINTER(CMember)), c_node, None)
+            return [it[0].name for it in itertools.takewhile(bool, members) if it[0].indirect]
+
+        until(lambda: [it.name for it in node.members() if it.indirect] == ["c"])
+        until(lambda: indirect_in_c() == [b"python"])
+        c("close", None, c_node)

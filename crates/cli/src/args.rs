@@ -266,7 +266,8 @@ pub enum Command {
     /// With --wide:
     /// RTT       the smoothed round-trip time from the agent to it
     /// MIN_RTT   the shortest recent round-trip time
-    /// PATH      ok, congested, or unmeasured if the agent hasn't dealt with it lately
+    /// PATH      ok, congested, indirect if the agent observes it but only hears it through
+    ///           others, or unmeasured if the agent hasn't dealt with it lately
     /// MEASURED  when the agent last measured the path
     /// PHI       its suspicion level, if the agent is one of its observers
     /// VERSION   the version of its map, which increases with every change

@@ -35,7 +35,7 @@ pub fn state_style(state: &str) -> Style {
     match state {
         "alive" => AnsiColor::Green.on_default(),
         "joining" | "suspected" | "duplicate" | "congested" => AnsiColor::Yellow.on_default(),
-        "failed" => AnsiColor::Red.on_default().bold(),
+        "failed" | "indirect" => AnsiColor::Red.on_default().bold(),
         _ => Style::new().dimmed(),
     }
 }

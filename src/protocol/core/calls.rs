@@ -404,6 +404,8 @@ impl Core {
         let awake = self.clock.at(now);
         let is_in_doubt =
             member.is_some_and(|member| member.is_suspected() || self.isolation.is_isolated());
+        let indirect = self.observers.is_indirect(peer);
+        let has_path = self.members().is_alive(peer) && !indirect;
         Some(Member {
             peer,
             name: self.members().name(peer),
@@ -416,7 +418,8 @@ impl Core {
             since: now - member.map_or(self.joiner.started(), |member| member.since()),
             last_heartbeat: self.last_heartbeat(now, peer),
             phi: self.observers.phi(awake, peer),
-            path: self.cx.path_state(peer).stats(now).filter(|_| self.members().is_alive(peer)),
+            path: self.cx.path_state(peer).stats(now).filter(|_| has_path),
+            indirect,
             version: progress.max_version,
             keys: self.map(peer).map_or(0, |map| map.listed_len(now)),
             bytes_sent: member.map_or(0, |member| member.contact.bytes_sent),

@@ -412,6 +412,7 @@ impl Core {
             cx.members.of_generation(sender.peer, sender.generation).is_some();
         if is_known_generation {
             self.suspicions.hear(cx.awake, sender.peer);
+            self.observers.hear(cx, sender.peer);
         }
         if is_known_generation && cx.members.is_doubted(sender.peer) {
             cx.notify(Notice::SignOfLife(sender.peer));

@@ -6,6 +6,7 @@
 //!    suspect doesn't refute it in time.
 //! 3. A node in `isolation` is in no position to judge anyone, so it keeps its view for a while.
 
+mod detour;
 mod distance;
 mod gauss;
 mod rtt_check;

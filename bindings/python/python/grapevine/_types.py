@@ -89,6 +89,9 @@ class Member(NamedTuple):
     A `duplicate` has a name that another member had first. Only `members` shows it.
 
     `path` is `None` unless this node has measured its path to the member lately.
+
+    A member is `indirect` if this node only hears it through others, so the path is probably
+    blocked. Only the member's observers can tell, so use `ping` to check other paths.
     """
 
     peer: str
@@ -101,6 +104,7 @@ class Member(NamedTuple):
     duplicate: bool
     zone: str | None
     path: PathStats | None
+    indirect: bool
 
 
 class Event(NamedTuple):
@@ -191,6 +195,7 @@ def member_of(form: Any) -> Member:
         duplicate=form.get("duplicate", False),
         zone=form.get("zone"),
         path=path_of(form["path"]) if "path" in form else None,
+        indirect=form.get("indirect", False),
     )
 
 

@@ -97,6 +97,10 @@ fn path(member: &Value) -> [Cell; PATH.len()] {
     if member["self"] == true {
         return Default::default();
     }
+    if member["indirect"] == true {
+        let state = Cell::right("indirect").styled(table::state_style("indirect"));
+        return [Cell::right("-"), Cell::right("-"), state, Cell::right("-")];
+    }
     let Some(path) = member.get("path") else {
         return ["-", "-", "unmeasured", "-"].map(Cell::right);
     };
@@ -136,5 +140,6 @@ mod tests {
         let path = json!({"rtt_ms": 310.26, "min_rtt_ms": 0.2, "congested": true, "age_ms": 40});
         assert_eq!(texts(json!({"path": path})), "310.3 ms|0.2 ms|congested|40 ms ago");
         assert_eq!(texts(json!({})), "-|-|unmeasured|-");
+        assert_eq!(texts(json!({"indirect": true})), "-|-|indirect|-");
     }
 }

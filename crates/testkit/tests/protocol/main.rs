@@ -9,6 +9,7 @@ mod aging;
 mod cases;
 mod detection;
 mod examples;
+mod false_alarms;
 mod logging;
 mod membership;
 mod model;

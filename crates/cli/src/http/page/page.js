@@ -94,14 +94,16 @@ function fits(member) {
   });
 }
 
-function pathSummary({ self, state, path }) {
+function pathSummary({ self, state, path, indirect }) {
   if (self || state !== 'alive') return '';
+  if (indirect) return 'indirect (path blocked)';
   if (!path) return 'RTT unmeasured';
   return `RTT ${milliseconds(path.rtt_ms)}, ${path.congested ? 'congested' : `${duration(path.age_ms)} ago`}`;
 }
 
-function pathDetails({ self, path }) {
+function pathDetails({ self, path, indirect }) {
   if (self) return '';
+  if (indirect) return 'Only other members hear from this one. Check firewalls and routes.';
   if (!path) return 'The path to this member is unmeasured.';
   const times = `${milliseconds(path.rtt_ms)} (minimum ${milliseconds(path.min_rtt_ms)})`;
   return `Round trip ${times}, ${path.congested ? '' : 'not '}congested, measured ${duration(path.age_ms)} ago`;
@@ -130,7 +132,7 @@ function drawMembers() {
     offers.textContent = (offered > first.length ? [...first, `and ${offered - first.length} more`] : first).join('\n');
     offers.title = offers.textContent;
     path.textContent = pathSummary(member);
-    path.classList.toggle('bad', Boolean(member.path?.congested));
+    path.classList.toggle('bad', Boolean(member.indirect || member.path?.congested));
     const self = member.peer === state.peer ? 'this node, ' : '';
     const isOther = member.software !== versions[0][0];
     button.className = isOther ? `${member.state} other` : member.state;

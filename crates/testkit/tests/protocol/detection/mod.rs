@@ -1,5 +1,6 @@
 //! Failure detection: how soon a crash is known, and that no healthy member is reported as failed.
 
+mod blocked_paths;
 mod bursts;
 mod crashes;
 mod failure_notices;
