@@ -18,7 +18,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: 1 Grapevine member(s) failed
-              description: "List them with `grapevine members`, then restart them or remove them with `grapevine forget`."
+              description: "`grapevine_member_failures_total` names them for an hour. Restart them, or if they are gone for good, call `forget` on a member that lists them as failed."
       - eval_time: 6m
         alertname: GrapevineMembersDisagree
         exp_alerts:
@@ -32,7 +32,7 @@ tests:
           - exp_labels: {severity: warning, instance: a, reason: unknown_key}
             exp_annotations:
               summary: "a is refusing datagrams: unknown_key"
-              description: "Check the agent's log for the cause and how to fix it."
+              description: "Its log names the sender, and says what to do."
   - interval: 1m
     input_series:
       - {series: 'grapevine_member_failures_total{peer="flaps", instance="a"}', values: "_ _ 1 2 3x20"}
@@ -81,7 +81,7 @@ tests:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
               summary: Another member is using the same name as a
-              description: "Find the duplicate with `grapevine members` and give it a different `name`."
+              description: "Its log has the other member's address. Give one of them a different `name`."
   - interval: 1m
     input_series:
       - {series: 'grapevine_info{job="gossip", instance="a"}', values: "1 1 stale"}
@@ -95,12 +95,80 @@ tests:
       - {series: 'grapevine_members{state="alive", instance="b"}', values: "4x10"}
     alert_rule_test:
       - eval_time: 15m
-        alertname: GrapevineAgentDown
+        alertname: GrapevineMemberDown
         exp_alerts:
           - exp_labels: {severity: warning, job: gossip, instance: b}
             exp_annotations:
-              summary: The Grapevine agent on b cannot be scraped
+              summary: The Grapevine member on b cannot be scraped
               description: "Check its log. If a rollout has stalled, undo it."
       - {eval_time: 3m, alertname: GrapevineMembersDisagree}
       - {eval_time: 98m, alertname: GrapevineMemberFlapping}
       - {eval_time: 98m, alertname: GrapevineMemberCrashLooping}
+  - name: faults that no member counts as a failure
+    interval: 1m
+    input_series:
+      - {series: 'grapevine_indirect_peers{instance="blocked"}', values: "0 0 1x20"}
+      - {series: 'grapevine_indirect_peers{instance="repaired"}', values: "0x8 1 1 0x10"}
+      - {series: 'grapevine_ready{instance="stuck"}', values: "0x20"}
+      - {series: 'grapevine_ready{instance="slow"}', values: "1x6 0 0 0 0 1x10"}
+      - {series: 'grapevine_uptime_seconds{instance="loops"}', values: "30 90 30 90 30 90 30 90 30 90 30"}
+      - {series: 'grapevine_uptime_seconds{instance="four_rollouts"}', values: "900 30 90 30 90 30 90 30+60x3"}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: GrapevinePathBlocked
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: blocked}
+            exp_annotations:
+              summary: blocked only hears 1 member(s) through others
+              description: "Its log names them. Check the firewalls and routes in between."
+      - eval_time: 10m
+        alertname: GrapevineNotReady
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: stuck}
+            exp_annotations:
+              summary: stuck is not ready
+              description: "It cannot finish joining, or its node has stopped. Check its log."
+      - eval_time: 10m
+        alertname: GrapevineKeepsRestarting
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: loops}
+            exp_annotations:
+              summary: loops keeps restarting
+              description: "Check its log and the supervisor that restarts it."
+  - name: halves of equal size, and a healthy pair
+    interval: 1m
+    input_series:
+      - {series: 'grapevine_ready{job="split", instance="a"}', values: "1x20"}
+      - {series: 'grapevine_uptime_seconds{job="split", instance="a"}', values: "0+60x20"}
+      - {series: 'grapevine_members{state="alive", job="split", instance="a"}', values: "1x20"}
+      - {series: 'grapevine_ready{job="split", instance="b"}', values: "1x20"}
+      - {series: 'grapevine_uptime_seconds{job="split", instance="b"}', values: "0+60x20"}
+      - {series: 'grapevine_members{state="alive", job="split", instance="b"}', values: "1x20"}
+      - {series: 'grapevine_ready{job="whole", instance="a"}', values: "1x20"}
+      - {series: 'grapevine_uptime_seconds{job="whole", instance="a"}', values: "0+60x20"}
+      - {series: 'grapevine_members{state="alive", job="whole", instance="a"}', values: "2x20"}
+      - {series: 'grapevine_ready{job="whole", instance="b"}', values: "1x20"}
+      - {series: 'grapevine_uptime_seconds{job="whole", instance="b"}', values: "0+60x20"}
+      - {series: 'grapevine_members{state="alive", job="whole", instance="b"}', values: "2x20"}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: GrapevineSplit
+        exp_alerts:
+          - exp_labels: {severity: critical, job: split}
+            exp_annotations:
+              summary: More Grapevine members are running than any of them can see
+              description: "They form separate clusters. Check the network between them, and that they have the same seeds, cluster name and encryption keys."
+  - name: a rollout that replaces one of two members, whose series linger
+    interval: 1m
+    input_series:
+      - {series: 'grapevine_ready{instance="stays"}', values: "1x20"}
+      - {series: 'grapevine_uptime_seconds{instance="stays"}', values: "900+60x20"}
+      - {series: 'grapevine_members{state="alive", instance="stays"}', values: "2x20"}
+      - {series: 'grapevine_ready{instance="old"}', values: "1x3"}
+      - {series: 'grapevine_uptime_seconds{instance="old"}', values: "900+60x3"}
+      - {series: 'grapevine_members{state="alive", instance="old"}', values: "2x3"}
+      - {series: 'grapevine_ready{instance="new"}', values: "_x4 1x16"}
+      - {series: 'grapevine_uptime_seconds{instance="new"}', values: "_x4 10+60x16"}
+      - {series: 'grapevine_members{state="alive", instance="new"}', values: "_x4 2x16"}
+    promql_expr_test:
+      - {expr: "count_over_time(ALERTS{alertstate='firing'}[20m])", eval_time: 20m, exp_samples: []}

@@ -1,15 +1,16 @@
-# Prometheus alerts for agents that run with `--http`. Add this file to `rule_files`, and use a
-# separate scrape job for each cluster.
+# Prometheus alerts for agents that run with `--http`, and for applications that serve their node's
+# metrics. Add this file to `rule_files`. Use a separate scrape job for each cluster, and scrape
+# each member only once.
 groups:
   - name: grapevine
     rules:
-      - alert: GrapevineAgentDown
-        # An agent that has left and then can't start again is never reported as failed.
+      - alert: GrapevineMemberDown
+        # A member that has left and then can't start again is never reported as failed.
         expr: up == 0 and on (job) last_over_time(grapevine_info[1d])
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "The Grapevine agent on {{ $labels.instance }} cannot be scraped"
+          summary: "The Grapevine member on {{ $labels.instance }} cannot be scraped"
           description: "Check its log. If a rollout has stalled, undo it."
       - alert: GrapevineMemberFailed
         # Members agree within seconds. Taking the maximum also catches a failure that only some of
@@ -19,7 +20,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} Grapevine member(s) failed"
-          description: "List them with `grapevine members`, then restart them or remove them with `grapevine forget`."
+          description: "`grapevine_member_failures_total` names them for an hour. Restart them, or if they are gone for good, call `forget` on a member that lists them as failed."
       - alert: GrapevineMemberFlapping
         # A flapping member is never down long enough to trigger GrapevineMemberFailed. Its series
         # begins with its first failure, which `increase` alone would miss.
@@ -43,12 +44,27 @@ groups:
         annotations:
           summary: "Grapevine member {{ $labels.peer }} keeps restarting"
           description: "Check its log and the supervisor that restarts it."
+      - alert: GrapevineKeepsRestarting
+        # A program that ends with an exception or an error status usually leaves gracefully, so its
+        # peers don't count that as a restart. A few rollouts in a row stay below the limit.
+        expr: resets(grapevine_uptime_seconds[30m]) > 4
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps restarting"
+          description: "Check its log and the supervisor that restarts it."
+      - alert: GrapevineNotReady
+        expr: grapevine_ready == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready"
+          description: "It cannot finish joining, or its node has stopped. Check its log."
       - alert: GrapevineNameConflict
         expr: increase(grapevine_name_conflicts_total[5m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "Another member is using the same name as {{ $labels.instance }}"
-          description: "Find the duplicate with `grapevine members` and give it a different `name`."
+          description: "Its log has the other member's address. Give one of them a different `name`."
       - alert: GrapevineIsolated
         expr: grapevine_isolated == 1
         for: 1m
@@ -74,6 +90,25 @@ groups:
         annotations:
           summary: "Grapevine members disagree about who is alive"
           description: "The network is partitioned, or a firewall blocks UDP between some hosts."
+      - alert: GrapevineSplit
+        # Equal halves agree on the count. Members that aren't scraped can hide a split. The series
+        # of a member that was replaced can linger for five minutes, so its successor doesn't count
+        # until then.
+        expr: >
+          count by (job) (grapevine_ready == 1 and grapevine_uptime_seconds > 300)
+          > max by (job) (grapevine_members{state="alive"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "More Grapevine members are running than any of them can see"
+          description: "They form separate clusters. Check the network between them, and that they have the same seeds, cluster name and encryption keys."
+      - alert: GrapevinePathBlocked
+        expr: grapevine_indirect_peers > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} only hears {{ $value }} member(s) through others"
+          description: "Its log names them. Check the firewalls and routes in between."
       - alert: GrapevineDatagramsRefused
         expr: >
           sum by (job, instance, reason) (rate(grapevine_refused_datagrams_total{
@@ -83,7 +118,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is refusing datagrams: {{ $labels.reason }}"
-          description: "Check the agent's log for the cause and how to fix it."
+          description: "Its log names the sender, and says what to do."
       - alert: GrapevineDatagramsDropped
         expr: rate(grapevine_dropped_datagrams_total[5m]) > 1
         for: 5m
@@ -104,4 +139,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of calls from {{ $labels.instance }} are failing"
-          description: "Run `grapevine services` to see which members offer each action."
+          description: "Check its log. Calls that nobody offers an action for only appear with `grapevine::calls` at the level debug, and errors that handlers return aren't logged."
