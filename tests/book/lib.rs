@@ -5,6 +5,11 @@
 #[doc = include_str!("../../docs/guide/SERVICES.md")]
 struct Guide;
 
+/// Compiles the example for clusters without agents. The Python package's tests run the others.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/operations/MONITORING.md")]
+struct Monitoring;
+
 /// Compiles the programs in the README.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
