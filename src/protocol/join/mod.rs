@@ -41,8 +41,6 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that hasn't joined after this time falls back on its saved table, and on the
 /// actions that it knows.
 const OFFLINE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time between warnings about lost seeds. They do no harm until a node starts.
-const LOST_SEEDS_REMINDER: Duration = Duration::from_secs(3_600);
 /// A contact that comes back later than this is a replay.
 const MAX_ECHO_DELAY: Duration = Duration::from_millis(50);
 
@@ -90,7 +88,6 @@ pub(super) struct Joiner {
     borrowed_seeds: BorrowedSeeds,
     reconnect: Reconnect,
     warnings: Limiter,
-    lost_seeds_warnings: Limiter,
 }
 
 impl Joiner {
@@ -114,7 +111,6 @@ impl Joiner {
             borrowed_seeds: BorrowedSeeds::default(),
             reconnect: Reconnect::new(),
             warnings: Limiter::default(),
-            lost_seeds_warnings: Limiter::default(),
         };
         joiner.start(cx);
         joiner
@@ -702,8 +698,7 @@ impl Joiner {
 
     /// Seeds that are beyond a partition look just like seeds that have crashed.
     fn warn_of_lost_seeds(&mut self, cx: &mut Context) {
-        let Some(outage) = self.reconnect.long_outage(cx.now) else { return };
-        if self.lost_seeds_warnings.allows(cx.now, LOST_SEEDS_REMINDER, 1) {
+        if let Some(outage) = self.reconnect.outage_to_report(cx.now) {
             let reports: Vec<String> = self.initial.seeds.iter().map(|it| it.report(cx)).collect();
             log_at!(
                 cx.out,

@@ -8,6 +8,7 @@ use fastrand::Rng;
 use crate::config::Config;
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
+use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::join::borrowed_seeds::BorrowedSeeds;
 use crate::protocol::join::contacts::{Contacts, as_seed, is_own_seed};
@@ -33,6 +34,8 @@ const ROUTINE_INTERVALS: usize = 60;
 /// checks. Time alone proves nothing, because a member of a large cluster rarely looks.
 const MIN_OUTAGE: Duration = Duration::from_secs(180);
 const MIN_OUTAGE_CHECKS: usize = 3;
+/// The time between warnings about the same outage. It does no harm until a node starts.
+const OUTAGE_REMINDER: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug)]
 pub(super) struct Reconnect {
@@ -50,6 +53,7 @@ pub(super) struct Reconnect {
 struct Outage {
     since: Instant,
     routine_checks: usize,
+    warnings: Limiter,
 }
 
 impl Reconnect {
@@ -86,7 +90,11 @@ impl Reconnect {
         let is_routine = self.is_routine_due(peers, &mut cx.rng);
         // This comes first, because contacting an address again discards its last answer.
         if self.is_outage(cx, seeds) {
-            let outage = self.outage.get_or_insert(Outage { since: cx.now, routine_checks: 0 });
+            let outage = self.outage.get_or_insert(Outage {
+                since: cx.now,
+                routine_checks: 0,
+                warnings: Limiter::default(),
+            });
             if is_routine {
                 outage.routine_checks += 1;
             }
@@ -138,11 +146,12 @@ impl Reconnect {
         }
     }
 
-    /// How long no seed has worked, if that is long enough to report.
-    pub(super) fn long_outage(&self, now: Instant) -> Option<Duration> {
-        let outage = self.outage.as_ref()?;
+    /// How long no seed has worked, if a warning about that is due.
+    pub(super) fn outage_to_report(&mut self, now: Instant) -> Option<Duration> {
+        let outage = self.outage.as_mut()?;
         let length = now - outage.since;
-        (outage.routine_checks >= MIN_OUTAGE_CHECKS && length >= MIN_OUTAGE).then_some(length)
+        let is_long = outage.routine_checks >= MIN_OUTAGE_CHECKS && length >= MIN_OUTAGE;
+        (is_long && outage.warnings.allows(now, OUTAGE_REMINDER, 1)).then_some(length)
     }
 
     /// Whether no seed would work for a node that starts now, and so has no earlier lookups to go

@@ -2,7 +2,7 @@
 //! must not cause it.
 
 use grapevine_cluster::sim::{DnsFaults, Sim};
-use grapevine_testkit::nodes::{MINUTE, addr, at, cluster, each_seed, start_all};
+use grapevine_testkit::nodes::{MINUTE, addr, at, cluster, each_seed, member, start_all};
 
 fn warnings(sim: &Sim) -> usize {
     sim.engine().recorded().matches("none of this node's seeds has worked").count()
@@ -30,6 +30,21 @@ fn hostname_that_is_gone_is_reported_although_its_hosts_are_alive() {
         sim.set_hostname("gossip", []);
         sim.run_for(7 * MINUTE);
         assert_eq!(warnings(sim), 3);
+    });
+}
+
+#[test]
+fn second_outage_is_reported_as_soon_as_the_first() {
+    each_seed(|sim| {
+        let mut nodes = cluster(sim, 3);
+        sim.engine().record();
+        for expected in [2, 4] {
+            nodes[0].stop();
+            sim.run_for(6 * MINUTE);
+            assert_eq!(warnings(sim), expected);
+            nodes[0] = sim.start(member("m0", 0)).unwrap();
+            sim.run_for(MINUTE);
+        }
     });
 }
 
