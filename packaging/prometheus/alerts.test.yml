@@ -25,14 +25,14 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: Grapevine members disagree about who is alive
-              description: "The network is partitioned, or a firewall blocks UDP between some hosts."
+              description: "The network is partitioned, a firewall blocks UDP between some hosts, or a member cannot join."
       - eval_time: 10m
         alertname: GrapevineDatagramsRefused
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, reason: unknown_key}
             exp_annotations:
               summary: "a is refusing datagrams: unknown_key"
-              description: "Its log names the sender, and says what to do."
+              description: "Its log names the sender. If that is a member, compare their cluster names, encryption keys and limits."
   - interval: 1m
     input_series:
       - {series: 'grapevine_member_failures_total{peer="flaps", instance="a"}', values: "_ _ 1 2 3x20"}
@@ -112,6 +112,9 @@ tests:
       - {series: 'grapevine_ready{instance="stuck"}', values: "0x20"}
       - {series: 'grapevine_ready{instance="slow"}', values: "1x6 0 0 0 0 1x10"}
       - {series: 'grapevine_uptime_seconds{instance="loops"}', values: "30 90 30 90 30 90 30 90 30 90 30"}
+      - {series: 'grapevine_ready{instance="has_left"}', values: "1 1 1 1 0 0 0"}
+      - {series: 'grapevine_uptime_seconds{instance="loops_fast"}', values: "1+1x10"}
+      - {series: 'grapevine_uptime_seconds{instance="ran_briefly"}', values: "_ _ _ 30 90"}
       - {series: 'grapevine_uptime_seconds{instance="four_rollouts"}', values: "900 30 90 30 90 30 90 30+60x3"}
     alert_rule_test:
       - eval_time: 10m
@@ -135,6 +138,10 @@ tests:
             exp_annotations:
               summary: loops keeps restarting
               description: "Check its log and the supervisor that restarts it."
+          - exp_labels: {severity: warning, instance: loops_fast}
+            exp_annotations:
+              summary: loops_fast keeps restarting
+              description: "Check its log and the supervisor that restarts it."
   - name: halves of equal size, and a healthy pair
     interval: 1m
     input_series:
@@ -157,7 +164,7 @@ tests:
           - exp_labels: {severity: critical, job: split}
             exp_annotations:
               summary: More Grapevine members are running than any of them can see
-              description: "They form separate clusters. Check the network between them, and that they have the same seeds, cluster name and encryption keys."
+              description: "They form separate clusters, so compare their member lists. Check the network between them, and that they have the same seeds, cluster name and encryption keys."
   - name: a rollout that replaces one of two members, whose series linger
     interval: 1m
     input_series:

@@ -46,14 +46,19 @@ groups:
           description: "Check its log and the supervisor that restarts it."
       - alert: GrapevineKeepsRestarting
         # A program that ends with an exception or an error status usually leaves gracefully, so its
-        # peers don't count that as a restart. A few rollouts in a row stay below the limit.
-        expr: resets(grapevine_uptime_seconds[30m]) > 4
+        # peers don't count that as a restart. A few rollouts in a row stay below the limit. If
+        # it restarts between all scrapes, its uptime may never seem to fall, but it stays low.
+        expr: >
+          resets(grapevine_uptime_seconds[30m]) > 4
+          or (max_over_time(grapevine_uptime_seconds[10m]) < 120
+          and count_over_time(grapevine_uptime_seconds[10m:1m]) > 8)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps restarting"
           description: "Check its log and the supervisor that restarts it."
       - alert: GrapevineNotReady
-        expr: grapevine_ready == 0
+        # Unlike the last sample of a member that has left, a range doesn't linger.
+        expr: max_over_time(grapevine_ready[2m]) == 0
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -89,7 +94,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Grapevine members disagree about who is alive"
-          description: "The network is partitioned, or a firewall blocks UDP between some hosts."
+          description: "The network is partitioned, a firewall blocks UDP between some hosts, or a member cannot join."
       - alert: GrapevineSplit
         # Equal halves agree on the count. Members that aren't scraped can hide a split. The series
         # of a member that was replaced can linger for five minutes, so its successor doesn't count
@@ -101,7 +106,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "More Grapevine members are running than any of them can see"
-          description: "They form separate clusters. Check the network between them, and that they have the same seeds, cluster name and encryption keys."
+          description: "They form separate clusters, so compare their member lists. Check the network between them, and that they have the same seeds, cluster name and encryption keys."
       - alert: GrapevinePathBlocked
         expr: grapevine_indirect_peers > 0
         for: 2m
@@ -118,7 +123,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is refusing datagrams: {{ $labels.reason }}"
-          description: "Its log names the sender, and says what to do."
+          description: "Its log names the sender. If that is a member, compare their cluster names, encryption keys and limits."
       - alert: GrapevineDatagramsDropped
         expr: rate(grapevine_dropped_datagrams_total[5m]) > 1
         for: 5m

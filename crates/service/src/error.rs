@@ -195,7 +195,7 @@ impl fmt::Display for ActError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ActError::NotFound { message } => {
-                write!(f, "no action found for {message}; if its provider is starting, wait for it")
+                write!(f, "no action found for {message}; use `wait_for` to wait for one")
             }
             ActError::NotJoined { problem } => f.write_str(problem),
             ActError::TimedOut { after } => {
