@@ -316,3 +316,17 @@ def test_finalizer_cannot_wait_for_a_call_on_the_thread_of_an_offer(program, age
     node.stop()
     """
     assert program(source, agent.control).communicate(timeout=LONG)[0] == "True\n"
+
+
+def test_exit_while_a_daemon_thread_opens_and_closes_nodes(program):
+    """Before 3.14, Python ends such a thread with `pthread_exit`, if it is in the library then."""
+    source = """
+        import contextlib, grapevine, threading, time
+        def work():
+            while True:
+                with contextlib.suppress(Exception):
+                    grapevine.Node().close()
+        threading.Thread(target=work, daemon=True).start()
+        time.sleep(0.2)
+    """
+    assert {program(source).wait(LONG) for _ in range(25)} == {0}
