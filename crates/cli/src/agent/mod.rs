@@ -36,6 +36,7 @@ use crate::agent::state::own_keys::Awaited;
 use crate::args::AgentArgs;
 use crate::events::Events;
 use crate::failure::Failure;
+use crate::lines::has_hung_up;
 use crate::logging;
 use crate::place;
 use crate::plain;
@@ -206,6 +207,10 @@ fn retry_if_in_use<T>(
     step: impl Fn() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     loop {
+        // An orphan would take the place of its parent's successor, and then be reported as failed.
+        if deadline.is_some() && has_hung_up(&io::stdout()) {
+            return Err(Failure::failed("the parent process has ended"));
+        }
         let has_time = deadline.is_some_and(|deadline| Instant::now() < deadline);
         match step() {
             Err(Failure::InUse(problem)) if has_time => log::debug!("trying again: {problem}"),

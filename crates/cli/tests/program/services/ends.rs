@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::Shutdown;
+use std::net::{Shutdown, UdpSocket};
 use std::os::unix::net::UnixStream;
 use std::thread;
 use std::time::Duration;
@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{act, calling, failure, knows, next_call, send, serve, serving};
+use crate::harness::closing::closed_pipe;
 use crate::harness::conversation::refusal;
-use crate::harness::process::{is_running, signal_to};
+use crate::harness::process::{is_running, program, signal_to};
 use crate::harness::{Agent, Conversation, LONG, lines, quoted, skip, until};
 
 /// The worker does not reply.
@@ -104,6 +105,16 @@ fn agent_that_follows_its_parent_outlasts_signals() {
     }
     agent.stdio.done(json!({"do": "leave"}));
     assert_eq!(agent.process.end().status, Some(0));
+}
+
+#[test]
+fn agent_stops_waiting_for_its_port_once_its_parent_has_gone() {
+    let holder = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let bind = holder.local_addr().unwrap().to_string();
+    let args = ["agent", "--stdio", "--follow-parent", "--bind", &bind];
+    let ended = program(&args).stdout(closed_pipe()).output().unwrap();
+    let error = String::from_utf8_lossy(&ended.stderr);
+    assert!(!ended.status.success() && error.contains("the parent process has ended"), "{error}");
 }
 
 #[test]
