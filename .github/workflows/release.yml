@@ -1,4 +1,5 @@
-# Builds every package and runs a first program from each. Only a pushed version tag publishes them.
+# Builds every package, runs a first program from each, and on Linux, the test suites too. Only a
+# pushed version tag publishes them.
 # docs/internals/CONTRIBUTING.md describes the accounts and settings that publishing needs.
 name: Release
 
@@ -117,6 +118,26 @@ jobs:
           docker run --init --volume "$PWD:/source:ro" rust:alpine sh -c
           'apk add bash musl-dev npm python3 && /source/packaging/try cli wheel npm crates'
 
+  test:
+    name: Run the test suites on ${{ matrix.os }}
+    needs: packages
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 60
+    # The script installs Debian's packages, and creates network namespaces.
+    container:
+      image: rust:bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup toolchain install stable --profile minimal
+      - uses: actions/download-artifact@v7
+        with: { name: packages, path: target/dist }
+      - run: packaging/test
+
   image:
     name: Build the image for ${{ matrix.arch }}
     strategy:
@@ -155,7 +176,7 @@ jobs:
   github:
     name: Publish the release page
     if: github.event_name == 'push' && github.ref_type == 'tag'
-    needs: [try, image, book]
+    needs: [try, test, image, book]
     runs-on: ubuntu-24.04
     environment: release
     permissions: { contents: write }
