@@ -20,6 +20,7 @@ concurrency:
 
 env:
   REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
+  RUSTUP_TOOLCHAIN: stable
 
 jobs:
   binaries:
@@ -38,9 +39,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
-      - uses: dtolnay/rust-toolchain@stable
-        with:
-          targets: ${{ matrix.target }}
+      - run: rustup toolchain install stable --profile minimal --target ${{ matrix.target }}
       # What we publish is built from the sources alone.
       - uses: Swatinem/rust-cache@v2
         if: github.ref_type != 'tag'
@@ -73,7 +72,7 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v5
-      - uses: dtolnay/rust-toolchain@stable
+      - run: rustup toolchain install stable --profile minimal
       - uses: actions/setup-python@v6
         with: { python-version: "3.13" }
       - uses: actions/setup-node@v6
@@ -100,7 +99,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
-      - uses: dtolnay/rust-toolchain@stable
+      - run: rustup toolchain install stable --profile minimal
       - uses: actions/setup-python@v6
         with:
           python-version: |
@@ -200,7 +199,7 @@ jobs:
     environment: release
     steps:
       - uses: actions/checkout@v5
-      - uses: dtolnay/rust-toolchain@stable
+      - run: rustup toolchain install stable --profile minimal
       - run: packaging/prepare "$REPOSITORY_URL" "$GITHUB_REF_NAME"
       # The `try` job has verified the crates, and build scripts shouldn't see the token.
       - run: >-
@@ -243,11 +242,9 @@ jobs:
     steps:
       - uses: actions/download-artifact@v7
         with: { pattern: image-* }
-      - uses: docker/login-action@v3
-        with:
-          registry: ghcr.io
-          username: ${{ github.actor }}
-          password: ${{ github.token }}
+      - run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
+        env:
+          TOKEN: ${{ github.token }}
       - run: |
           image=ghcr.io/${GITHUB_REPOSITORY,,}
           tag=$image:${GITHUB_REF_NAME#v}
