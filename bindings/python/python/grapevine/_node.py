@@ -52,6 +52,9 @@ class Node:
     The node joins in the background. Until then, calls and reads about other members wait
     up to 10 seconds, and then fail with "not_joined".
 
+    It runs until it is closed, even if nothing refers to it. After "not_joined", wait again or
+    close it, or else a new node finds its port or name taken.
+
     The node leaves the cluster at the end of a `with` or `async with` block, or when Python exits
     normally. In a forked child, using it or starting another node fails with "forked", so use
     `attach` there.
