@@ -1,6 +1,6 @@
 # Prometheus alerts for agents that run with `--http`, and for applications that serve their node's
 # metrics. Add this file to `rule_files`. Use a separate scrape job for each cluster, and scrape
-# each member only once.
+# each member only once, at least every two minutes.
 groups:
   - name: grapevine
     rules:
