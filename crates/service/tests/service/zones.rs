@@ -5,14 +5,19 @@ use std::collections::BTreeSet;
 use grapevine_service::{Service, ServiceBuilder};
 use serde_json::Value;
 
-use crate::harness::{Gate, by, calm, echo, finds_offers, refused, server, until, with_others};
+use crate::harness::{
+    Gate, LONG, by, calm, echo, finds_offers, refused, server, until, with_others,
+};
 
 fn caller(settings: ServiceBuilder) -> Service {
     settings.gossip(calm().zone("a")).start().unwrap()
 }
 
+/// Waits for the join, because until then, a provider leaves its calls to replicas in any zone.
 fn join_in(zone: &str, caller: &Service, settings: ServiceBuilder) -> Service {
-    settings.gossip(calm().zone(zone).seed(caller.node().addr())).start().unwrap()
+    let service = settings.gossip(calm().zone(zone).seed(caller.node().addr())).start().unwrap();
+    service.node().wait_joined(LONG).unwrap();
+    service
 }
 
 /// A provider of `cmd:who` that answers with its name. The first letter is its zone.
