@@ -29,6 +29,7 @@ mod many_agents;
 mod operations;
 mod outputs;
 mod refusals;
+mod releases;
 mod requests;
 mod resuming;
 mod seeds;

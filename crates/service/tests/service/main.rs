@@ -36,6 +36,7 @@ mod moving;
 mod nested_failures;
 mod numbers;
 mod outliers;
+mod releases;
 mod repeats;
 mod reserved;
 mod routing;

@@ -1,5 +1,6 @@
 //! The format of datagrams, and compatibility between versions.
 
+mod directories;
 mod encoding;
 mod parts;
 mod releases;

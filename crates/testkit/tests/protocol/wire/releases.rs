@@ -16,7 +16,7 @@ use grapevine_testkit::{Net, checked_sim, ms, secs, with};
 
 use super::vectors::vectors;
 
-fn folder() -> PathBuf {
+pub fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/protocol/wire/recorded")
 }
 
@@ -25,7 +25,7 @@ fn seal() -> Seal {
 }
 
 /// A value that needs several datagrams.
-fn large() -> Vec<u32> {
+pub fn large() -> Vec<u32> {
     (0..900).collect()
 }
 
@@ -36,7 +36,8 @@ fn recorded(kind: &str) -> Vec<Vec<(String, Vec<u8>)>> {
         let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
         Some((word.to_owned(), (0..hex.len()).step_by(2).map(byte).collect()))
     };
-    let files = fs::read_dir(folder()).unwrap().map(|file| fs::read_to_string(file?.path()));
+    let paths = fs::read_dir(folder()).unwrap().map(|file| file.unwrap().path());
+    let files = paths.filter(|path| path.is_file()).map(fs::read_to_string);
     let releases: Vec<Vec<_>> =
         files.map(|text| text.unwrap().lines().filter_map(parse).collect()).collect();
     assert!(!releases.is_empty() && !releases.iter().any(Vec::is_empty));
@@ -47,7 +48,8 @@ fn recorded(kind: &str) -> Vec<Vec<(String, Vec<u8>)>> {
 fn every_kind_of_message_keeps_its_meaning() {
     let vectors = vectors();
     for (name, datagram) in recorded("plain").concat() {
-        assert_eq!(Message::decode(&datagram), Message::decode(&vectors[&*name]), "{name}");
+        let expected = Message::decode(&vectors[&*name]).unwrap();
+        assert_eq!(Message::decode(&datagram), Ok(expected), "{name}");
     }
     for (name, datagram) in recorded("encrypted").concat() {
         let mut buffer = Vec::new();
@@ -117,6 +119,7 @@ fn node_starts_from_a_released_data_directory() {
         assert_eq!(keys, ["changed", "large", "lease"]);
         assert_eq!(shared.value("changed").unwrap().as_str(), Some("new"));
         assert_eq!(shared.value("large").unwrap().decode::<Vec<u32>>().unwrap(), large());
+        assert_eq!(shared.value("lease").unwrap().decode::<u8>().unwrap(), 1);
         let ttl = shared.entry("lease").unwrap().ttl.unwrap();
         assert!(ttl.abs_diff(secs(3_000)) < secs(30), "{ttl:?}");
     }
@@ -185,6 +188,7 @@ fn record_this_version() {
     for (name, content) in data_directory() {
         add("file", name, &content);
     }
-    fs::create_dir_all(folder()).unwrap();
-    fs::write(folder().join(concat!(env!("CARGO_PKG_VERSION"), ".txt")), text).unwrap();
+    let path = folder().join(concat!(env!("CARGO_PKG_VERSION"), ".txt"));
+    assert!(!path.exists(), "a recording must never be replaced");
+    fs::write(path, text).unwrap();
 }

@@ -1,0 +1,179 @@
+//! The files of earlier releases open whole. Never change a file in `recorded/`.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::harness::{Agent, Conversation, Process, lines, program, until};
+
+const BACKUP: &str = include_str!("recorded/526234cc/backup.json");
+const CONFIGURATION: &str = include_str!("recorded/526234cc/agent.toml");
+const KEYS: &str = include_str!("recorded/526234cc/keys");
+const WRITES: &str = include_str!("recorded/0.1.0.writes");
+
+/// The keys of the backup that have no TTL, with their MessagePack in base64.
+const LASTING: [(&str, &str); 16] = [
+    ("bytes", "xAIB/w=="),
+    ("dir/ü \"key\"", "oXg="),
+    ("empty", ""),
+    ("extension", "1AUH"),
+    ("float", "yz/4AAAAAAAA"),
+    ("integer_keys", "gQEC"),
+    ("list", "kwGhYcA="),
+    ("map", "gqFiAaFhkA=="),
+    ("nan32", "yn/AAAA="),
+    ("negative", "04AAAAAAAAAA"),
+    ("nil", "wA=="),
+    ("not_msgpack", "wQ=="),
+    ("text", "qMOpIgrwn42H"),
+    ("true", "ww=="),
+    ("unsigned", "z///////////"),
+    ("whole_float", "yz/wAAAAAAAA"),
+];
+
+/// The settings of the configuration as the agent logs them, without quotes.
+const LOGGED: &str = "cluster=shop; log=info,grapevine::detector=warn; log_shared_writes=true; \
+    seed commands or lookups: 1; initial keys: 7; c19da884 (primary); http=127.0.0.1:0; \
+    http_token_file=token; listen=127.0.0.1:0; listen_plain=127.0.0.1:0; pin=role:api; \
+    pin=cmd:*,role:jobs; serve_jobs=2; serve_timeout=1m; on_event_names=peer_alive,peer_left; \
+    on_event_jobs=1; on_event_timeout=45s; interval=200ms; batch_period=20ms; fanout=4; \
+    grace=7200s; max_datagram=1200; send_budget=2000000; leave_timeout=40s; \
+    detector.threshold=9.5; detector.tolerance=100.0; detector.isolation=50.0; \
+    service.timeout=50s; service.prefer_zone=false; service.workers=8; service.queue=100; \
+    service.message_bytes=1000000; service.buffered_bytes=8000000; service.connections=64; \
+    service.connect_timeout=30s; limits.peers=500; limits.keys=1000; limits.value_bytes=10000; \
+    limits.map_bytes=1000000; limits.total_bytes=100000000; limits.transfer_datagrams=32; \
+    limits.events=1024";
+
+#[test]
+fn backup_restores_every_key_with_what_is_left_of_its_ttl() {
+    const HOUR_MS: u64 = 3_600_000;
+    // `lease` had 24 hours left. The copy says how long ago that was, whatever today's date is.
+    for (age_hours, hours_left) in [(2, Some(21)), (25, None)] {
+        let listed_ms = UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 - age_hours * HOUR_MS;
+        let backup = BACKUP.replace("1799124744984", &listed_ms.to_string());
+        let agent = Agent::start(&[]);
+        let file = write_private(agent.folder.path(), "backup.json", &backup);
+        agent.run(&["shared", "import", &file]).done();
+
+        let reply = agent.connect().done(json!({"do": "shared_export"}));
+        let mut restored = BTreeMap::new();
+        for entry in reply["entries"].as_array().unwrap() {
+            let hours = entry["ttl_ms"].as_u64().map(|ttl_ms| ttl_ms / HOUR_MS);
+            let value = entry["msgpack"].as_str().unwrap();
+            restored.insert(entry["key"].as_str().unwrap(), (value, hours));
+        }
+        let mut expected = BTreeMap::from(LASTING.map(|(key, value)| (key, (value, None))));
+        if hours_left.is_some() {
+            expected.insert("lease", ("AQ==", hours_left));
+        }
+        assert_eq!(restored, expected);
+    }
+}
+
+#[test]
+fn key_file_keeps_its_keys_their_order_and_the_encryption_step() {
+    let folder = TempDir::new().unwrap();
+    let agent = Agent::start(&["--key-file", &write_private(folder.path(), "keys", KEYS)]);
+    let reply: Value = serde_json::from_str(&agent.run(&["keyring", "--json"]).done()).unwrap();
+    let keys = reply["keyring"].as_array().unwrap();
+    let keys: Value = keys.iter().map(|key| json!([key["key_id"], key["encrypts"]])).collect();
+    assert_eq!(keys, json!([["c19da884", true], ["f23b0cec", false], ["f62deea7", false]]));
+    assert_eq!(reply["encryption"], "send");
+}
+
+#[test]
+fn configuration_keeps_every_setting() {
+    let folder = TempDir::new().unwrap();
+    let keys = write_private(folder.path(), "keys", KEYS);
+    write_private(folder.path(), "token", &"t".repeat(32));
+    let seed = Agent::start(&["--cluster", "shop", "--key-file", &keys]);
+    let outsider = TcpListener::bind("127.0.0.1:0").unwrap();
+    let outsider = outsider.local_addr().unwrap().to_string();
+    let text =
+        CONFIGURATION.replace("127.0.0.1:9000", &seed.peer).replace("127.0.0.1:10101", &outsider);
+    write_private(folder.path(), "agent.toml", &text);
+
+    // The harness would add options, which override the file.
+    let mut command = program(&["agent", "--config", "agent.toml", "--control", "control"]);
+    let process = Process::start(command.current_dir(&folder).env_remove("GRAPEVINE_KEY_FILE"));
+    let started: Value = serde_json::from_str(&process.next_line()).unwrap();
+    let peer = started["peer"].as_str().unwrap();
+    seed.sees(peer, json!({"state": "alive", "name": "web-1", "zone": "eu-west-1a"}));
+
+    let mut talk = Conversation::over_socket(&folder.path().join("control"));
+    let initial = json!({
+        "role": "web", "version": "1.10", "port": 8080, "weight": 0.5, "ready": true,
+        "tags": ["a", 1], "service/web": {"host": "10.0.0.1", "port": 80},
+    });
+    for (key, value) in initial.as_object().unwrap() {
+        assert_eq!(&talk.done(json!({"do": "get", "key": key}))["value"], value, "{key}");
+    }
+    let message = json!({"role": "api", "cmd": "echo"});
+    assert_eq!(talk.done(json!({"do": "act", "message": message}))["result"], message);
+    let events = folder.path().join("events");
+    until("the event command runs", || !lines(&events).is_empty());
+    assert!(folder.path().join("data/lock").exists());
+
+    // The agent logs every setting that differs from its default.
+    until("the agent logs its settings", || process.errors().contains("joined a cluster"));
+    let log = process.errors().replace(" = ", "=").replace('"', "");
+    let addresses = [format!("seed=[{}]", seed.peer), format!("client={outsider} for role:legacy")];
+    for setting in LOGGED.split("; ").chain(addresses.iter().map(String::as_str)) {
+        let is_logged =
+            [' ', ',', '\n'].iter().any(|end| log.contains(&format!(" {setting}{end}")));
+        assert!(is_logged, "{setting} is not in {log}");
+    }
+    process.signal(Signal::TERM);
+    assert_eq!(process.end().status, Some(0));
+}
+
+#[test]
+fn record_of_writes_decides_about_every_key() {
+    // The header's `since`. The writes have the stamps that follow it.
+    const SINCE: u64 = 1_798_493_825_201_535;
+    let entry = |key, value, stamp: u64| json!({"key": key, "value": value, "stamp": stamp});
+    let lease = |stamp| json!({"key": "lease", "value": 1, "stamp": stamp, "ttl_ms": 600_000});
+    let web = |stamp| json!({"key": "service/web", "value": 1, "stamp": stamp, "announced": true});
+    // Each pair has a write that is still the latest, and one that was superseded.
+    let pairs = [
+        [lease(SINCE + 1), lease(SINCE)],
+        [entry("kept", "other", SINCE + 2), entry("kept", "other", SINCE + 1)],
+        // The hash of the value stands in for the stamp.
+        [entry("kept", "client", 1), entry("deleted", "client", SINCE + 3)],
+        [web(SINCE + 5), web(SINCE + 4)],
+    ];
+    for [latest, superseded] in pairs {
+        let folder = TempDir::new().unwrap();
+        write_private(folder.path(), "control.writes", WRITES);
+        let agent = Agent::start(&["--control", folder.path().join("control").to_str().unwrap()]);
+        let mut talk = agent.connect();
+        let reply = talk.done(json!({"do": "restore", "entries": [superseded]}));
+        assert_eq!(reply["dropped"], json!([superseded["key"]]), "{superseded}");
+        let reply = talk.done(json!({"do": "restore", "entries": [latest]}));
+        assert_eq!(reply, json!({"failed": [], "dropped": []}), "{latest}");
+        assert_eq!(talk.done(json!({"do": "get", "key": latest["key"]}))["value"], latest["value"]);
+
+        // The file can't vouch for a write from before its start.
+        let unlisted = [entry("before", "client", SINCE - 1), entry("after", "client", SINCE)];
+        let reply = talk.done(json!({"do": "restore", "entries": unlisted}));
+        let [failed] = &reply["failed"].as_array().unwrap()[..] else { panic!("{reply}") };
+        assert_eq!(failed["key"], "before");
+        assert_eq!(failed["error"]["code"], "unknown_write");
+    }
+}
+
+/// Writes a file that only this user can read, and returns its path.
+fn write_private(folder: &Path, name: &str, text: &str) -> String {
+    let path = folder.join(name);
+    fs::write(&path, text).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+    path.to_str().unwrap().to_owned()
+}
