@@ -39,10 +39,11 @@ jobs:
         stage: [rust, system, bindings]
     runs-on: ubuntu-latest
     timeout-minutes: 90
-    # The scripts install Debian's packages, and create network namespaces.
+    # The scripts install Debian's packages, and create network namespaces. A test that lacks IPv6
+    # would be skipped, which fails the run.
     container:
       image: rust:bookworm
-      options: --privileged --init
+      options: --privileged --init --sysctl net.ipv6.conf.all.disable_ipv6=0
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
@@ -84,7 +85,7 @@ jobs:
     timeout-minutes: 90
     container:
       image: rust:bookworm
-      options: --privileged --init
+      options: --privileged --init --sysctl net.ipv6.conf.all.disable_ipv6=0
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v2
