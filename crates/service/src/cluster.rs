@@ -9,7 +9,7 @@ use grapevine_cluster::{
 };
 
 use crate::actions::Action;
-use crate::client::directory::{Advertisement, EXTENSION, KEY, PATTERNS};
+use crate::client::advertisement::{Advertisement, EXTENSION, KEY, PATTERNS};
 use crate::config::{ServiceConfig, config};
 use crate::pattern::Pattern;
 use crate::runtime::Runtime;

@@ -11,7 +11,8 @@ use serde::de::DeserializeOwned;
 
 use crate::actions::Action;
 use crate::call::{self, Call, CallOptions};
-use crate::client::directory::{PATTERNS, ServiceEvent, ServiceInfo};
+use crate::client::advertisement::PATTERNS;
+use crate::client::directory::{ServiceEvent, ServiceInfo};
 use crate::cluster;
 use crate::config::{LONGEST, ServiceConfig};
 use crate::context::Context;

@@ -1,7 +1,6 @@
 //! Tracks the actions that other nodes publish in their maps, until those nodes fail or leave.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -11,8 +10,9 @@ use grapevine_cluster::{
     Member, MemberFilter, MemberState, Name, Node, PeerAddr, Subscription, Value,
 };
 use log::Level;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
+use crate::client::advertisement::{Advertised, Advertisement, KEY, read};
 use crate::client::connection::{Common, Retired};
 use crate::client::provider::{Location, Provider};
 use crate::config::ServiceConfig;
@@ -28,26 +28,8 @@ use crate::stats::{Counters, ProviderStats};
 use crate::sync::{self, AtomicBool, Ordering};
 use crate::threads::{self, CLOSING_TIME};
 
-/// The name of the [extension](Node::extension) that owns [`KEY`].
-pub(crate) const EXTENSION: &str = "service";
-/// The reserved key under which a node publishes its actions.
-pub(crate) const KEY: &str = "grapevine/service";
-/// The number of patterns that one node can publish.
-pub(crate) const PATTERNS: usize = 1_024;
 /// How many patterns without a provider are remembered for the log.
 const MAX_LOST: usize = 256;
-
-/// The value stored under [`KEY`].
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Advertisement {
-    /// The address at which the node accepts calls, `ADDRESS:PORT`.
-    pub(crate) addr: String,
-    /// The patterns that have a handler.
-    pub(crate) patterns: Vec<String>,
-    /// The patterns that have lost their last worker, but are expected to get another.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) vacant: Vec<String>,
-}
 
 /// The actions offered by one node, or by a service outside the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -621,43 +603,4 @@ fn draw_two(rng: &mut Rng, len: usize) -> (usize, usize) {
     let first = rng.usize(..len);
     let distance = rng.usize(1..len);
     (first, (first + distance) % len)
-}
-
-/// A valid [`Advertisement`].
-struct Advertised {
-    addr: String,
-    /// These include the vacant ones.
-    patterns: Vec<Pattern>,
-    vacant: Vec<Pattern>,
-}
-
-/// Validates the actions that a node publishes.
-fn read(peer: PeerAddr, published: &Advertisement) -> Result<Advertised, String> {
-    let mut addr: SocketAddr =
-        published.addr.parse().map_err(|_| format!("{:?} is not ADDRESS:PORT", published.addr))?;
-    if addr.ip().is_unspecified() {
-        addr.set_ip(peer.ip());
-    }
-    if addr.port() == 0 {
-        return Err("the port is 0".to_owned());
-    }
-    let count = published.patterns.len() + published.vacant.len();
-    if count > PATTERNS {
-        return Err(format!("{count} patterns exceed the limit of {PATTERNS}"));
-    }
-    Ok(Advertised {
-        addr: addr.to_string(),
-        patterns: parse_sorted(published.patterns.iter().chain(&published.vacant))?,
-        vacant: parse_sorted(published.vacant.iter())?,
-    })
-}
-
-fn parse_sorted<'a>(texts: impl Iterator<Item = &'a String>) -> Result<Vec<Pattern>, String> {
-    let mut patterns = Vec::new();
-    for text in texts {
-        patterns.push(text.parse::<Pattern>().map_err(|error| error.to_string())?);
-    }
-    patterns.sort();
-    patterns.dedup();
-    Ok(patterns)
 }

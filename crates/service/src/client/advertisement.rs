@@ -1,0 +1,66 @@
+//! The value in a node's map that tells other nodes about its actions.
+
+use std::net::SocketAddr;
+
+use grapevine_cluster::PeerAddr;
+use serde::{Deserialize, Serialize};
+
+use crate::pattern::Pattern;
+
+/// The name of the [extension](grapevine_cluster::Node::extension) that owns [`KEY`].
+pub(crate) const EXTENSION: &str = "service";
+/// The reserved key under which a node publishes its actions.
+pub(crate) const KEY: &str = "grapevine/service";
+/// The number of patterns that one node can publish.
+pub(crate) const PATTERNS: usize = 1_024;
+
+/// The value stored under [`KEY`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Advertisement {
+    /// The address at which the node accepts calls, `ADDRESS:PORT`.
+    pub(crate) addr: String,
+    /// The patterns that have a handler.
+    pub(crate) patterns: Vec<String>,
+    /// The patterns that have lost their last worker, but are expected to get another.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) vacant: Vec<String>,
+}
+
+/// A valid [`Advertisement`].
+pub(super) struct Advertised {
+    pub(super) addr: String,
+    /// These include the vacant ones.
+    pub(super) patterns: Vec<Pattern>,
+    pub(super) vacant: Vec<Pattern>,
+}
+
+/// Validates the actions that a node publishes.
+pub(super) fn read(peer: PeerAddr, published: &Advertisement) -> Result<Advertised, String> {
+    let mut addr: SocketAddr =
+        published.addr.parse().map_err(|_| format!("{:?} is not ADDRESS:PORT", published.addr))?;
+    if addr.ip().is_unspecified() {
+        addr.set_ip(peer.ip());
+    }
+    if addr.port() == 0 {
+        return Err("the port is 0".to_owned());
+    }
+    let count = published.patterns.len() + published.vacant.len();
+    if count > PATTERNS {
+        return Err(format!("{count} patterns exceed the limit of {PATTERNS}"));
+    }
+    Ok(Advertised {
+        addr: addr.to_string(),
+        patterns: parse_sorted(published.patterns.iter().chain(&published.vacant))?,
+        vacant: parse_sorted(published.vacant.iter())?,
+    })
+}
+
+fn parse_sorted<'a>(texts: impl Iterator<Item = &'a String>) -> Result<Vec<Pattern>, String> {
+    let mut patterns = Vec::new();
+    for text in texts {
+        patterns.push(text.parse::<Pattern>().map_err(|error| error.to_string())?);
+    }
+    patterns.sort();
+    patterns.dedup();
+    Ok(patterns)
+}
