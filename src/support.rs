@@ -85,6 +85,11 @@ pub fn is_simulated(node: &crate::node::Node) -> bool {
     node.threads().is_none()
 }
 
+/// Returns how long a node remembers a peer that has failed or left.
+pub fn grace(node: &crate::node::Node) -> std::time::Duration {
+    node.with_core(|core, _| core.config().grace)
+}
+
 /// Returns whether a start has failed because another process holds an address or the directory.
 pub fn is_in_use(error: &Error) -> bool {
     match error {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use crate::error::Error;
 use crate::node::Node;
@@ -76,8 +77,18 @@ impl Extension {
     ///   exceed a limit.
     /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn set(&self, value: impl IntoValue) -> Result<(), Error> {
+        self.set_with_ttl(value, None)
+    }
+
+    /// Like [`Extension::set`], but the value expires after `ttl`, if there is one.
+    ///
+    /// # Errors
+    /// The same as [`Extension::set`].
+    pub fn set_with_ttl(&self, value: impl IntoValue, ttl: Option<Duration>) -> Result<(), Error> {
         let value = value.into_value()?;
-        self.node.write(|core, now, out| core.set_any(now, &self.key, value, None, out))?;
+        self.node.write(|core, now, out| {
+            core.set_any(now, &self.key, value, ttl.map(|ttl| now + ttl), out)
+        })?;
         Ok(())
     }
 

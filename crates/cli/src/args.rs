@@ -454,6 +454,18 @@ pub enum Command {
     ActAll(Box<CallArgs>),
     /// Send a message to every handler of an action, and print how many accepted it.
     TellAll(Box<CallArgs>),
+    /// Tell every member that a pattern is gone for good.
+    ///
+    /// While the providers of a pattern are away, its calls fail rather than run a less specific
+    /// action. This command ends that. If the pattern is still on offer, its calls go to less
+    /// specific actions as soon as its current providers have gone, so run it just before a release
+    /// that drops the pattern.
+    Retire {
+        /// The pattern, as `grapevine services` lists it.
+        pattern: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
     /// Print the agent's health, and exit with status 0 if it is ready.
     ///
     /// An agent is ready when its health is joined, alone or isolated. The exit status is 1 if it

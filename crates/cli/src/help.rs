@@ -10,7 +10,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ),
     ("Members' keys", &["set", "update", "delete", "announce", "get", "keys", "find", "watch"]),
     ("Shared keys and topics", &["shared", "publish", "subscribe"]),
-    ("Services", &["services", "act", "act-all", "tell-all"]),
+    ("Services", &["services", "act", "act-all", "tell-all", "retire"]),
     ("Operations", &["health", "stats", "keygen", "keyring", "completions", "version"]),
 ];
 

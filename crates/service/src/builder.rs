@@ -199,6 +199,13 @@ impl ServiceBuilder {
         self
     }
 
+    /// Sets how long a pattern is absent after its last provider has stopped. For tests only.
+    #[doc(hidden)]
+    pub fn absence_time(mut self, time: Duration) -> Self {
+        self.config.absence_time = time;
+        self
+    }
+
     /// Sets the maximum number of incoming connections, from 1 to 65,536. At the limit, a new
     /// connection replaces the longest-idle one, or is refused if none is idle. Default: 2,048.
     ///

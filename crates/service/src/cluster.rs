@@ -1,7 +1,7 @@
 //! Publishes this service's actions to the cluster, and watches what other nodes publish.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use grapevine_cluster::{
     Error, Event, EventFilter, EventKind, Extension, Node, PeerAddr, Subscription, TryRecvError,
@@ -9,11 +9,13 @@ use grapevine_cluster::{
 };
 
 use crate::actions::Action;
+use crate::actions::absence::Ending;
 use crate::client::advertisement::{Advertisement, EXTENSION, KEY, PATTERNS};
 use crate::config::{ServiceConfig, config};
 use crate::pattern::Pattern;
+use crate::retirement;
 use crate::runtime::Runtime;
-use crate::sync::{after, never, select};
+use crate::sync::{after, at, never, select};
 use crate::work::Phase;
 
 /// How long after the join an application has to add its actions, before its pins are checked.
@@ -26,23 +28,71 @@ pub(super) fn publish(runtime: &Runtime) -> Result<(), Error> {
         runtime.withdraw();
         return Ok(());
     }
+    // An action only moves from served to vacant to absent without the `publishing` lock, so in
+    // this order, none is missed.
     let offered = runtime.offered();
     if offered.len() > PATTERNS {
         return Err(Error::too_many_actions(PATTERNS));
     }
-    let vacant = runtime.offers_of(&runtime.actions.patterns_where(Action::is_lingering));
+    let offers_where = |condition: fn(&Action) -> bool| {
+        runtime.offers_of(&runtime.actions.patterns_where(condition))
+    };
+    let is_offered = |pattern: &&Pattern| offered.binary_search(pattern).is_ok();
+    let vacant = offers_where(Action::is_lingering);
+    let mut absent = offers_where(Action::is_absent);
+    absent.retain(|pattern| !is_offered(&pattern));
+    let is_empty = offered.is_empty() && absent.is_empty();
+    let withdrawn = offers_where(Action::is_withdrawing);
+    let (withdrawing, absent): (Vec<_>, Vec<_>) =
+        absent.into_iter().partition(|pattern| withdrawn.binary_search(pattern).is_ok());
     let served = offered.iter().filter(|pattern| vacant.binary_search(pattern).is_err());
+    let retiring = offers_where(Action::is_retiring);
     let advertisement = Advertisement {
         addr: addr.to_string(),
         patterns: served.map(Pattern::to_string).collect(),
         vacant: vacant.iter().map(Pattern::to_string).collect(),
+        instance: runtime.instance.split('/').next().map(str::to_owned),
+        withdrawing: withdrawing.iter().map(Pattern::to_string).collect(),
+        absent: absent.iter().map(Pattern::to_string).collect(),
+        retiring: retiring.iter().filter(is_offered).map(Pattern::to_string).collect(),
     };
-    let extension = runtime.extension.lock();
-    let Some(extension) = extension.as_ref() else { return Ok(()) };
-    if offered.is_empty() {
-        return extension.delete();
+    if is_empty && runtime.node.entry(runtime.node.addr(), KEY).is_none() {
+        return Ok(());
     }
-    extension.set(Value::encode(&advertisement)?)
+    // A deletion would look like a stop, so an empty advertisement stays for a while.
+    let ttl = is_empty.then_some(runtime.config.absence_time);
+    let absent_count = write(runtime, advertisement, ttl)?;
+    Ending::Evicted.log(&absent[absent_count..]);
+    runtime.directory.set_own(offered);
+    Ok(())
+}
+
+/// Sets the key. If the value is too large, the other lists make way for the patterns on
+/// offer. Returns how many absent ones have fit.
+fn write(
+    runtime: &Runtime,
+    mut advertisement: Advertisement,
+    ttl: Option<Duration>,
+) -> Result<usize, Error> {
+    let extension = runtime.extension.lock();
+    loop {
+        let count = advertisement.absent.len();
+        let Some(extension) = extension.as_ref() else { return Ok(count) };
+        let written = extension.set_with_ttl(Value::encode(&advertisement)?, ttl);
+        let Advertisement { retiring, withdrawing, absent, .. } = &mut advertisement;
+        let optional = [retiring, withdrawing, absent].into_iter().find(|list| !list.is_empty());
+        match (written, optional) {
+            (Err(Error::ValueTooLarge { len, limit, .. }), Some(optional)) => {
+                let mut excess = len.saturating_sub(limit).max(1);
+                while excess > 0
+                    && let Some(dropped) = optional.pop()
+                {
+                    excess = excess.saturating_sub(dropped.len());
+                }
+            }
+            (written, _) => return written.map(|()| count),
+        }
+    }
 }
 
 /// Reserves the node for a service that other nodes can call. A node can have only one.
@@ -115,11 +165,24 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
     let node = &runtime.node;
     let mut published_as = None;
     let mut pin_check = never();
+    // The requests that come with the join are about the actions of earlier processes.
+    let mut has_joined = node.health().is_ready();
+    let mut own_absence_ends = None;
+    let (_, absence_changed) = &runtime.absence_changed;
     runtime.directory.refresh_all(node);
     loop {
+        let deadline = runtime.directory.expire().into_iter().chain(own_absence_ends).min();
         let event = select! {
             recv(events.readable()) -> _ => events.try_recv(),
             recv(runtime.ended) -> _ => return,
+            recv(absence_changed) -> _ => {
+                own_absence_ends = review_absences(runtime);
+                continue;
+            }
+            recv(deadline.map_or_else(never, at)) -> _ => {
+                own_absence_ends = review_absences(runtime);
+                continue;
+            }
             recv(pin_check) -> _ => {
                 runtime.warn_of_empty_pins();
                 continue;
@@ -137,7 +200,19 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
         match event {
             Ok(Event::Stopped { .. }) | Err(TryRecvError::Disconnected) => break,
             Err(TryRecvError::Empty) => {}
-            Ok(Event::Ready) => pin_check = after(STARTUP_TIME),
+            Ok(Event::Ready) => {
+                has_joined = true;
+                pin_check = after(STARTUP_TIME);
+            }
+            Ok(Event::Update { peer, key, value, .. }) if *key != *KEY => {
+                if let Some(pattern) = retirement::requested_by(&key, &value)
+                    && has_joined
+                    && peer != me
+                {
+                    retirement::retire(runtime, &pattern);
+                    announce_change(runtime);
+                }
+            }
             Ok(Event::Missed { .. }) => {
                 events.skip_waiting();
                 runtime.directory.refresh_all(node);
@@ -153,6 +228,22 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
     }
     // A stopped node receives no updates, so the directory would be out of date.
     runtime.directory.close();
+    review_absences(runtime);
+}
+
+/// Ends the local absences that are due, and returns when the next one is.
+fn review_absences(runtime: &Runtime) -> Option<Instant> {
+    let review = retirement::review(runtime);
+    if review.has_changed {
+        announce_change(runtime);
+    }
+    review.next_deadline
+}
+
+/// Tells other nodes, and the calls that wait here, that the actions have changed.
+pub(super) fn announce_change(runtime: &Runtime) {
+    publish_again(runtime);
+    runtime.directory.notify_changed();
 }
 
 pub(super) fn publish_again(runtime: &Runtime) {

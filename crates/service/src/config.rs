@@ -37,6 +37,9 @@ pub struct ServiceConfig {
     /// How long a message may take to arrive after its first byte. Only our tests change it.
     #[doc(hidden)]
     pub line_time: Duration,
+    /// How long a pattern is absent after its last provider has stopped. Only our tests change it.
+    #[doc(hidden)]
+    pub absence_time: Duration,
     pub connections: usize,
     /// The maximum number of connections to each provider. Only our tests change it.
     #[doc(hidden)]
@@ -60,6 +63,7 @@ impl Default for ServiceConfig {
             message_bytes: 8 << 20,
             buffered_bytes: 64 << 20,
             line_time: Duration::from_secs(30),
+            absence_time: Duration::from_secs(300),
             connections: 2_048,
             connections_per_provider: 2,
             connect_timeout: Duration::from_secs(1),

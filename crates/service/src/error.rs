@@ -6,7 +6,7 @@ use std::time::Duration;
 use grapevine_cluster::support::whole_milliseconds;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The error returned when a call fails.
 ///
@@ -14,12 +14,16 @@ use serde_json::Value;
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum ActError {
-    /// No node offers an action that matches the message. Nothing was run.
+    /// No node offers an action that matches the message, or the best one is
+    /// [absent](crate::Service::retire). Nothing was run.
     #[non_exhaustive]
     NotFound {
         /// The keys of the call's pattern, with the values of `role` and `cmd`. Other values are
         /// left out, because they may be secret.
         message: String,
+        /// See [`ActError::details`].
+        #[doc(hidden)]
+        details: Option<Box<Value>>,
     },
     /// The call depends on other members, but the node didn't join its cluster in time.
     /// Nothing was run.
@@ -104,9 +108,14 @@ impl ActError {
         }
     }
 
-    /// Returns the details that the handler attached to its failure, if any.
+    /// Returns the details that the handler attached to its failure, if any. If the call's pattern
+    /// is [absent](crate::Service::retire), the details are `{"absent": PATTERN}`.
     pub fn details(&self) -> Option<&Value> {
-        if let ActError::Failed(failure) = self { failure.details() } else { None }
+        match self {
+            ActError::Failed(failure) => failure.details(),
+            ActError::NotFound { details, .. } => details.as_deref(),
+            _ => None,
+        }
     }
 
     /// Returns `true` if the action definitely didn't run, which makes the call safe to retry.
@@ -131,6 +140,15 @@ impl ActError {
     /// [`IntoMessage`](crate::IntoMessage).
     pub fn invalid_message(problem: impl Into<String>) -> ActError {
         ActError::InvalidMessage { problem: problem.into() }
+    }
+
+    pub(crate) fn not_found(message: String) -> ActError {
+        ActError::NotFound { message, details: None }
+    }
+
+    pub(crate) fn absent(message: String, pattern: &impl fmt::Display) -> ActError {
+        let details = json!({ "absent": pattern.to_string() });
+        ActError::NotFound { message, details: Some(Box::new(details)) }
     }
 
     pub(crate) fn invalid_result(problem: String) -> ActError {
@@ -194,7 +212,14 @@ pub(crate) mod code {
 impl fmt::Display for ActError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ActError::NotFound { message } => {
+            ActError::NotFound { message, details: Some(details) } => write!(
+                f,
+                "no action found for {message}, because the pattern {} has lost its last \
+                 provider; start one, or if it is gone for good, run `grapevine retire` with that \
+                 pattern to let less specific actions take its calls",
+                details["absent"]
+            ),
+            ActError::NotFound { message, details: None } => {
                 write!(f, "no action found for {message}; use `wait_for` to wait for one")
             }
             ActError::NotJoined { problem } => f.write_str(problem),
@@ -395,7 +420,7 @@ mod tests {
         let failure =
             Failure::new("shelf_empty", "the shelf is empty").with_details(Value::from(7));
         assert_eq!(Failure::from(ActError::Failed(failure.clone())), failure);
-        let not_found = Failure::from(ActError::NotFound { message: "{ a: 1 }".to_owned() });
+        let not_found = Failure::from(ActError::not_found("{ a: 1 }".to_owned()));
         assert_eq!(not_found.code(), "act_not_found");
         assert!(not_found.message().starts_with("no action found for { a: 1 }"));
         assert_eq!(Failure::from(fmt::Error).code(), "act_execute");

@@ -1,7 +1,7 @@
 //! The handle to a running service.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use grapevine_cluster::support::{DRAIN_TIME, Drain, Listener};
@@ -10,9 +10,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::actions::Action;
-use crate::call::{self, Call, CallOptions};
+use crate::actions::absence::Absence;
+use crate::actions::group::Group;
+use crate::call::{self, Call, CallOptions, Search};
 use crate::client::advertisement::PATTERNS;
-use crate::client::directory::{ServiceEvent, ServiceInfo};
+use crate::client::events::{ServiceEvent, ServiceInfo};
 use crate::cluster;
 use crate::config::{LONGEST, ServiceConfig};
 use crate::context::Context;
@@ -20,6 +22,7 @@ use crate::error::{ActError, Failure};
 use crate::lock::MutexGuard;
 use crate::message::IntoMessage;
 use crate::pattern::{self, IntoPattern, Pattern};
+use crate::retirement;
 use crate::runtime::Runtime;
 use crate::seneca::Mode;
 use crate::server::{Connections, Server, ServerKind};
@@ -241,13 +244,52 @@ impl Service {
 
     /// Removes an action. Returns `false` if there was none with this pattern.
     ///
+    /// If this was its last provider, less specific actions get its calls. But if the service stops
+    /// within 250 ms, the removal counts as part of the stop, and the pattern becomes
+    /// [absent](Service::retire). Until that is clear, those calls wait.
+    ///
     /// # Errors
     /// Returns [`Error::InvalidPattern`] if the pattern is invalid, and [`Error::Stopped`] if the
     /// service is closed.
     pub fn remove(&self, pattern: impl IntoPattern) -> Result<bool, Error> {
         let pattern = pattern.into_pattern()?;
-        let publishing = detach_inboxes(self.runtime(), &pattern);
-        remove_action(self.runtime(), &pattern, publishing)
+        let runtime = self.runtime();
+        let withdrawal = Absence::after_withdrawal(Weak::new(), Duration::ZERO, sync::now());
+        let absent = Arc::new(Group::absent(runtime.unless_stopping(withdrawal)));
+        let publishing = detach_inboxes(runtime, &pattern);
+        remove_action(runtime, &pattern, Some(absent), publishing)
+    }
+
+    /// Tells every member that a pattern is gone for good, so that less specific actions may take
+    /// its calls. Returns `false` if this node knows no such pattern.
+    ///
+    /// When the last provider of a pattern stops or fails, the pattern is *absent*: its calls fail
+    /// with [`ActError::NotFound`] rather than run another action. That lasts for five minutes after
+    /// a stop, and until the member is [forgotten](Node::forget) after a failure. Retiring the
+    /// pattern ends the absence at once.
+    ///
+    /// If the pattern is still on offer, its current providers keep serving it, but it won't become
+    /// absent when they go. So call this just before a release that drops the pattern.
+    ///
+    /// # Errors
+    /// Returns [`Error::InvalidPattern`] if the pattern is invalid, [`Error::NotJoined`] if the node
+    /// doesn't join within 10 seconds, and [`Error::Stopped`] if the service is closed.
+    pub fn retire(&self, pattern: impl IntoPattern) -> Result<bool, Error> {
+        let is_known = retirement::request(self.runtime(), &pattern.into_pattern()?)?;
+        cluster::announce_change(self.runtime());
+        Ok(is_known)
+    }
+
+    /// Returns the patterns that are [absent](Service::retire), in sorted order.
+    pub fn absent(&self) -> Vec<Pattern> {
+        let runtime = self.runtime();
+        let mut absent = runtime.actions.patterns_where(Action::is_absent);
+        absent.extend(runtime.offers_of(&absent));
+        absent.retain(|pattern| !runtime.directory.knows(pattern));
+        absent.extend(runtime.directory.absent());
+        absent.sort();
+        absent.dedup();
+        absent
     }
 
     /// Calls the action that matches a message, and waits for the result.
@@ -314,7 +356,8 @@ impl Service {
         Ok(())
     }
 
-    /// Waits up to `timeout` for an action that matches this message to become available.
+    /// Waits up to `timeout` for an action that matches this message to become available. A less
+    /// specific one doesn't count while a better one is [absent](Service::retire).
     ///
     /// # Errors
     /// Returns [`ActError::NotFound`] if no action appears in time, [`ActError::Stopped`] if the
@@ -335,16 +378,25 @@ impl Service {
         let now = sync::now();
         let deadline = now.checked_add(timeout).unwrap_or_else(|| now + LONGEST);
         let runtime = &self.inner.runtime;
-        let is_here = || runtime.actions.find(&message, &[]).is_some();
-        if runtime.directory.wait_for(&message, deadline, || is_here() || is_canceled())
-            && !is_canceled()
-        {
-            return Ok(());
+        loop {
+            let version = runtime.directory.version();
+            let route = Search::new(runtime).best_route(&message);
+            let is_canceled = is_canceled();
+            if !is_canceled && route.as_ref().is_some_and(|route| !route.is_absent()) {
+                return Ok(());
+            }
+            if runtime.directory.is_closed() {
+                return Err(ActError::Stopped);
+            }
+            if is_canceled || sync::now() >= deadline {
+                break;
+            }
+            runtime.directory.wait_for_change(version, deadline);
         }
         if runtime.is_closed() || runtime.node.ensure_running().is_err() {
             return Err(ActError::Stopped);
         }
-        Err(ActError::NotFound { message: message.shown() })
+        Err(ActError::not_found(message.shown()))
     }
 
     /// Makes the threads that wait for an action or for the node check again. Not public API.
@@ -491,6 +543,7 @@ impl Drain for Inner {
         if self.runtime.work.enter(Phase::Draining) {
             cluster::publish_again(&self.runtime);
             self.runtime.stop_lingering();
+            self.runtime.review_absences_soon();
         }
     }
 
@@ -612,21 +665,34 @@ fn detach_inboxes<'r>(runtime: &'r Runtime, pattern: &Pattern) -> MutexGuard<'r,
     runtime.publishing.lock()
 }
 
+/// Removes an action. If the group `absent` has an absence, it takes the action's place.
 pub(super) fn remove_action(
     runtime: &Runtime,
     pattern: &Pattern,
+    absent: Option<Arc<Group>>,
     publishing: MutexGuard<'_, ()>,
 ) -> Result<bool, Error> {
     if runtime.is_closed() {
         return Err(Error::Stopped);
     }
-    let removed = runtime.actions.remove(pattern);
-    let published = if removed.is_some() { cluster::publish(runtime) } else { Ok(()) };
+    let Some(action) = runtime.actions.get(pattern) else { return Ok(false) };
+    let was_used = !action.is_unused();
+    let removed = match absent.filter(|group| group.absence().is_some() && !action.is_retiring()) {
+        // A new action, so that the threads of the old one end.
+        Some(group) => {
+            let placeholder = Action::with_inboxes(group, &runtime.pools, &runtime.config);
+            runtime.actions.add(pattern.clone(), placeholder)
+        }
+        None => runtime.actions.remove(pattern),
+    };
+    let published = cluster::publish(runtime);
     // Unlock before the removed handler is dropped.
     drop(publishing);
+    drop((action, removed));
     runtime.directory.notify_changed();
+    runtime.review_absences_soon();
     published?;
-    Ok(removed.is_some())
+    Ok(was_used)
 }
 
 fn bound_addr(servers: &[Server], kind: ServerKind) -> Option<SocketAddr> {

@@ -13,9 +13,10 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::actions::Action;
-use crate::actions::group::{Group, Keep};
+use crate::actions::absence::Absence;
+use crate::actions::group::{Departure, Group, Keep};
 use crate::actions::queue::{IncomingCall, Queue};
-use crate::cluster;
+use crate::cluster::announce_change;
 use crate::context::Context;
 use crate::error::{Failure, NO_DETAILS};
 use crate::handle::{Service, remove_action};
@@ -24,7 +25,7 @@ use crate::lock::Mutex;
 use crate::pattern::{IntoPattern, Pattern};
 use crate::runtime::Runtime;
 use crate::seneca::json::parsed_bytes;
-use crate::threads;
+use crate::{sync, threads};
 
 /// The longest that a pattern stays on offer without an inbox.
 const MAX_LINGER: Duration = Duration::from_secs(60);
@@ -35,7 +36,7 @@ const MAX_LINGER: Duration = Duration::from_secs(60);
 /// [call to all](crate::Call::tell_all) goes to each of them, unless another of the service's
 /// handlers or inboxes has a more specific pattern.
 ///
-/// Dropping an inbox withdraws its actions. Unread calls then fail over to another provider, or
+/// Dropping an inbox [withdraws](Service::remove) its actions. Unread calls then fail over to another provider, or
 /// fail with `withdrawn`. Calls that were read but not answered may have run, so they fail with
 /// `connection_lost`.
 ///
@@ -151,7 +152,13 @@ impl Inbox {
             Entry::Occupied(group) => {
                 let was_vacant = group.get().is_vacant_for(None);
                 group.get().add(&self.queue, timeout);
-                if was_vacant {
+                // A retirement is about the workers that were running at the time.
+                let retiring =
+                    self.service.runtime().actions.get(&pattern).filter(|it| it.is_retiring());
+                if let Some(action) = &retiring {
+                    action.set_retiring(false);
+                }
+                if was_vacant || retiring.is_some() {
                     announce_change(self.service.runtime());
                 }
             }
@@ -161,7 +168,7 @@ impl Inbox {
                 let Runtime { pools, config, publishing, actions, .. } = &**self.service.runtime();
                 let action = Action::with_inboxes(group.clone(), pools, config);
                 let publishing = publishing.lock();
-                if actions.contains(&pattern) {
+                if actions.get(&pattern).is_some_and(|action| !action.is_unused()) {
                     return Err(InboxError::AlreadyServed { pattern });
                 }
                 self.service.add_action(pattern.clone(), action, publishing)?;
@@ -178,25 +185,67 @@ impl Inbox {
     /// If no other inbox serves the pattern, it stays on offer for `linger` (at most a minute).
     /// During that time, calls go to the pattern's other providers, or else wait for a new inbox, so
     /// a server can replace its workers without failing them.
+    ///
+    /// Afterward, less specific actions get the pattern's calls. But if you pass `None` and a
+    /// `linger`, the inbox counts as a worker that is stopping, so its patterns become
+    /// [absent](Service::retire).
     pub fn withdraw(&self, pattern: Option<&Pattern>, linger: Duration) {
-        let drains = pattern.is_none() && self.queue.worker().is_some();
-        self.leave_groups(pattern, linger, if drains { Keep::OwnCalls } else { Keep::Nothing });
+        let linger = linger.min(MAX_LINGER);
+        let is_worker = self.queue.worker().is_some();
+        let absence = match pattern {
+            Some(_) => self.withdrawal(linger),
+            None if is_worker || !linger.is_zero() => self.stop_worker(),
+            None => {
+                let draining = Absence::after_draining(&self.queue, sync::now());
+                self.service.runtime().unless_stopping(draining)
+            }
+        };
+        let keep = if pattern.is_none() && is_worker { Keep::OwnCalls } else { Keep::Nothing };
+        // The application may have drained the pattern first, perhaps from another inbox.
+        if let Some(pattern) = pattern {
+            withdraw_absent(self.service.runtime(), pattern, &absence);
+        }
+        self.leave_groups(pattern, linger, keep, &absence);
     }
 
-    fn leave_groups(&self, pattern: Option<&Pattern>, linger: Duration, keep: Keep) {
+    fn withdrawal(&self, linger: Duration) -> Absence {
+        let absence = Absence::after_withdrawal(Arc::downgrade(&self.queue), linger, sync::now());
+        self.service.runtime().unless_stopping(absence)
+    }
+
+    /// Makes the withdrawals that haven't taken effect yet part of a stop, and returns its absence.
+    fn stop_worker(&self) -> Absence {
+        let runtime = self.service.runtime();
+        if runtime.turn_into_stops(|absence| absence.is_withdrawal_by(&self.queue)) {
+            announce_change(runtime);
+        }
+        runtime.absence_after_stop()
+    }
+
+    fn leave_groups(
+        &self,
+        pattern: Option<&Pattern>,
+        linger: Duration,
+        keep: Keep,
+        absence: &Absence,
+    ) {
+        let runtime = self.service.runtime();
         let mut patterns = self.patterns.lock();
         let withdrawn: Vec<Pattern> = match pattern {
             Some(pattern) => patterns.get(pattern).into_iter().cloned().collect(),
             None => patterns.iter().cloned().collect(),
         };
         for pattern in &withdrawn {
-            withdraw(self.service.runtime(), pattern, &self.queue, linger.min(MAX_LINGER), keep);
+            let is_retiring = runtime.actions.get(pattern).is_some_and(|it| it.is_retiring());
+            let absence = (!is_retiring).then(|| absence.clone());
+            withdraw(runtime, pattern, &self.queue, Departure { linger, keep, absence });
             if keep == Keep::Nothing {
                 patterns.remove(pattern);
             }
         }
         if !withdrawn.is_empty() {
-            announce_change(self.service.runtime());
+            announce_change(runtime);
+            runtime.review_absences_soon();
         }
         if pattern.is_none() || patterns.is_empty() {
             self.queue.set_withdrawn(true);
@@ -268,7 +317,11 @@ impl Inbox {
 
     /// Withdraws the actions, as dropping the inbox does, and wakes any threads waiting for a call.
     pub fn close(&self) {
-        self.leave_groups(None, Duration::ZERO, Keep::Nothing);
+        let absence = match self.queue.worker() {
+            Some(_) => self.stop_worker(),
+            None => self.withdrawal(Duration::ZERO),
+        };
+        self.leave_groups(None, Duration::ZERO, Keep::Nothing, &absence);
         self.queue.close();
     }
 
@@ -285,19 +338,25 @@ impl Inbox {
     }
 }
 
-fn withdraw(
-    runtime: &Arc<Runtime>,
-    pattern: &Pattern,
-    queue: &Arc<Queue>,
-    linger: Duration,
-    keep: Keep,
-) {
+fn withdraw(runtime: &Arc<Runtime>, pattern: &Pattern, queue: &Arc<Queue>, departure: Departure) {
     let Some(group) = runtime.groups.lock().get(pattern).cloned() else { return };
-    let needs_timer = group.remove(queue, linger, keep);
+    let needs_timer = group.remove(queue, departure);
     if needs_timer && start_linger_timer(runtime.clone(), pattern.clone(), group.clone()).is_err() {
         group.stop_lingering();
     }
     remove_if_unused(runtime, pattern);
+}
+
+/// Turns the absence of a pattern, if it is absent, into a withdrawal.
+fn withdraw_absent(runtime: &Runtime, pattern: &Pattern, withdrawal: &Absence) {
+    let action = runtime.actions.get(pattern);
+    let Some(group) = action.as_ref().and_then(|action| action.group()) else { return };
+    if group.replace_absence(withdrawal, |_| true) {
+        group.stop_lingering();
+        remove_if_unused(runtime, pattern);
+        announce_change(runtime);
+        runtime.review_absences_soon();
+    }
 }
 
 /// Starts a thread that removes the pattern after it has lingered, unless an inbox took over.
@@ -323,16 +382,10 @@ fn remove_if_unused(runtime: &Runtime, pattern: &Pattern) {
     let mut groups = runtime.groups.lock();
     let Some(group) = groups.get(pattern) else { return };
     if group.is_unused() {
-        groups.remove(pattern);
+        let absent = groups.remove(pattern);
         // A closed service offers nothing anyway.
-        let _ = remove_action(runtime, pattern, runtime.publishing.lock());
+        let _ = remove_action(runtime, pattern, absent, runtime.publishing.lock());
     }
-}
-
-/// Tells other nodes, and the calls that wait here, that the inboxes have changed.
-fn announce_change(runtime: &Runtime) {
-    cluster::publish_again(runtime);
-    runtime.directory.notify_changed();
 }
 
 impl Drop for Inbox {

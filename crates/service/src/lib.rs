@@ -70,6 +70,7 @@ mod answers;
 mod actions;
 mod client;
 mod runtime;
+mod retirement;
 // Outgoing and incoming calls.
 mod local;
 mod call;
@@ -84,7 +85,7 @@ mod metrics;
 pub use actions::queue::IncomingCall;
 pub use builder::{ServiceBuilder, port_above};
 pub use call::{Answer, Call, CallOptions};
-pub use client::directory::{ServiceEvent, ServiceInfo};
+pub use client::events::{ServiceEvent, ServiceInfo};
 pub use config::ServiceConfig;
 pub use context::Context;
 pub use error::{ActError, Failure};

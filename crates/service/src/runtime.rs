@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use grapevine_cluster::{Error, Extension, Node};
 
+use crate::actions::absence::Absence;
 use crate::actions::group::Group;
 use crate::actions::queue::Queue;
 use crate::actions::{Actions, Target};
@@ -59,6 +60,8 @@ pub(crate) struct Runtime {
     has_warned_of_no_listener: AtomicBool,
     /// Held while the actions are published, so that the latest list is published last.
     pub(super) publishing: Mutex<()>,
+    /// Tells the directory's thread that a local absence has begun or changed.
+    pub(super) absence_changed: (Sender<()>, Receiver<()>),
     /// Dropped when the service is closed. No value is sent.
     open: Mutex<Option<Sender<()>>>,
     pub(super) ended: Receiver<()>,
@@ -105,6 +108,7 @@ impl Runtime {
             joined: AtomicBool::new(false),
             has_warned_of_no_listener: AtomicBool::new(false),
             publishing: Mutex::default(),
+            absence_changed: bounded(1),
             open: Mutex::new(Some(open)),
             ended,
             started,
@@ -173,6 +177,7 @@ impl Runtime {
             // This fails only if the node has stopped, which withdraws the actions as well.
             let _ = extension.delete();
         }
+        self.directory.set_own(Vec::new());
     }
 
     pub(super) fn inboxes(&self) -> Vec<Arc<Queue>> {
@@ -195,6 +200,37 @@ impl Runtime {
         self.inboxes()
             .iter()
             .any(|it| it.is_read_by(worker) && it.has_calls_except(&target.pattern))
+    }
+
+    /// Returns the absence that follows the stop of a worker.
+    pub(super) fn absence_after_stop(&self) -> Absence {
+        Absence::after_stop(sync::now() + self.config.absence_time)
+    }
+
+    /// Returns the absence that follows a withdrawal, which may be part of a stop or a crash.
+    pub(super) fn unless_stopping(&self, withdrawal: Absence) -> Absence {
+        let is_stop = self.is_stopping() || sync::thread::panicking();
+        if is_stop { self.absence_after_stop() } else { withdrawal }
+    }
+
+    /// Makes the withdrawals that meet a condition part of a stop. Returns whether there were any.
+    pub(super) fn turn_into_stops(&self, condition: impl Fn(&Absence) -> bool) -> bool {
+        let stop = self.absence_after_stop();
+        let mut has_changed = false;
+        for (_, action) in self.actions.all() {
+            has_changed |= action.group().is_some_and(|it| it.replace_absence(&stop, &condition));
+        }
+        has_changed
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.work.phase() > Phase::Running || self.directory.is_closed()
+    }
+
+    pub(super) fn review_absences_soon(&self) {
+        let (changed, _) = &self.absence_changed;
+        // If the channel is full, a review is pending.
+        let _ = changed.try_send(());
     }
 
     pub(super) fn stop_lingering(&self) {

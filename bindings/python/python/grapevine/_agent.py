@@ -428,6 +428,12 @@ class CallFeed(Feed):
         request.is_prompt = timeout == 0
         return self._link.submit(request)
 
+    def retire(self, pattern: str) -> None:
+        """Says that the withdrawal is for good, over the link that ends when the process does."""
+        self._check()
+        if self._link.connection and not self._agent.is_down():
+            self._agent.notify(fields("withdraw", pattern=pattern))
+
     def waiting(self) -> int:
         """Also counts calls from an agent that has gone, because accepted messages must run."""
         self._check()
@@ -736,6 +742,13 @@ class Agent:
             chosen["worker"] = self._worker
         text = fields(kind, {"data": data}, message=pattern, **chosen)
         return self._submit_work(CallRequest(text, timeout, idempotent, parent))
+
+    def notify(self, text: str) -> None:
+        """Sends a request without waiting for its reply, unless this node is stopping."""
+        if self._phase == Phase.RUNNING:
+            request = Request(text, self.reply_time)
+            request.is_repeatable = False
+            self._link().submit(request)
 
     def calls_under_way(self) -> list[CallRequest]:
         return [request for request in self._requests() if isinstance(request, CallRequest)]

@@ -313,6 +313,7 @@ impl Session {
             Request::Join(join) => answer::join(join),
             Request::WaitJoined(wait) => answer::wait_joined(wait),
             Request::Services(query) => query.answer(agent)?,
+            Request::Retire(query) => query.answer(agent)?,
             Request::Stats => Outcome::Reply(answer::stats(agent)),
             Request::Health => Outcome::Reply(answer::health(agent)),
             Request::Metrics => Outcome::Reply(answer::metrics(agent)),

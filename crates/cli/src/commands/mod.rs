@@ -92,6 +92,7 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Act(args) => services::act(&args),
         Command::ActAll(args) => services::act_all(&args),
         Command::TellAll(args) => services::tell_all(&args),
+        Command::Retire { pattern, client } => services::retire(&pattern, &client),
         Command::Health(args) => health(&args),
         Command::Stats(args) => show(&args, "stats", &[], stats),
         Command::Forget { member, client } => {

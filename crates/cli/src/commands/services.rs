@@ -2,18 +2,19 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use grapevine_service::{self as service, json};
+use grapevine_service::{self as service, Pattern, json};
 use serde_json::{Map, Value};
 
-use super::{aligned, counters, heading, json as shown_json, print};
-use crate::args::{ActArgs, CallArgs};
+use super::{aligned, counters, heading, json as shown_json, print, show};
+use crate::args::{ActArgs, CallArgs, ClientArgs};
 use crate::client::Client;
 use crate::failure::Failure;
+use crate::logging::note;
 use crate::plain::{self, printable};
 use crate::table::Cell;
 use grapevine_embed::whole_milliseconds;
 
-/// The members that offer actions, with one pattern per line.
+/// The members that offer actions, with one pattern per line, and then the absent patterns.
 pub fn list(reply: &Map<String, Value>) -> Vec<String> {
     let mut rows = vec![heading(&["NAME", "ADDRESS", "PATTERN"], &[])];
     for service in reply.get("services").and_then(Value::as_array).into_iter().flatten() {
@@ -28,7 +29,23 @@ pub fn list(reply: &Map<String, Value>) -> Vec<String> {
             rows.push([&peer, &addr, &printable(pattern)].map(Cell::left).to_vec());
         }
     }
+    let absent = reply.get("absent").and_then(Value::as_array).into_iter().flatten();
+    for pattern in absent.filter_map(Value::as_str) {
+        rows.push(["-", "(absent)", &printable(pattern)].map(Cell::left).to_vec());
+    }
     aligned(&rows)
+}
+
+/// Retires a pattern on every member.
+pub fn retire(pattern: &str, args: &ClientArgs) -> Result<(), Failure> {
+    let pattern =
+        Pattern::from_typed(pattern).map_err(|error| Failure::Usage(error.to_string()))?;
+    show(args, "retire", &[("pattern", pattern.to_string().into())], |reply| {
+        if reply.get("known") == Some(&Value::Bool(false)) {
+            note("this agent knows no such pattern; compare it with `grapevine services`");
+        }
+        Vec::new()
+    })
 }
 
 /// Calls an action, and prints its result.

@@ -147,6 +147,12 @@ pub enum Reply {
     },
     Services {
         services: Vec<ServiceLine>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        absent: Vec<grapevine_service::Pattern>,
+    },
+    /// Whether the pattern was offered or absent.
+    Retired {
+        known: bool,
     },
     Result {
         result: Box<RawValue>,

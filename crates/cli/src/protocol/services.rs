@@ -21,7 +21,9 @@ pub struct ServiceLine {
 impl From<ActError> for ReplyError {
     fn from(error: ActError) -> ReplyError {
         let message = match &error {
-            ActError::NotFound { message, .. } => format!("no action found for {message}"),
+            ActError::NotFound { message, details: None, .. } => {
+                format!("no action found for {message}")
+            }
             ActError::Failed(failure) => failure.message().to_owned(),
             other => other.to_string(),
         };

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::actions::absence::Absence;
 use crate::actions::queue::{IfFull, Queue, gone_before};
-use crate::actions::{Delivery, encode};
+use crate::actions::{Delivery, Presence, encode};
 use crate::error::{ActError, Failure};
 use crate::lock::{Condvar, Mutex};
 use crate::outliers::{self, Health, Verdict};
@@ -66,18 +67,36 @@ struct State {
     /// Until this time, the pattern stays on offer even if the group is empty. It is set only while
     /// a timer thread is waiting to remove the pattern.
     lingers_until: Option<Instant>,
+    /// Set when the last inbox leaves. It only affects calls once the group no longer lingers.
+    absence: Option<Absence>,
+}
+
+/// How an inbox leaves a group.
+pub(crate) struct Departure {
+    pub(crate) linger: Duration,
+    pub(crate) keep: Keep,
+    /// What follows if it was the last one. `None` retires the pattern.
+    pub(crate) absence: Option<Absence>,
 }
 
 impl Group {
+    /// Creates a group without inboxes, which keeps the place of a handler that was removed.
+    pub(crate) fn absent(absence: Absence) -> Group {
+        let state = State { absence: Some(absence), ..State::default() };
+        Group { state: Mutex::new(state), changed: Condvar::new() }
+    }
+
     pub(crate) fn add(&self, queue: &Arc<Queue>, timeout: Option<Duration>) {
         let mut state = self.state.lock();
         state.remove(queue);
         state.workers.push(Worker { queue: queue.clone(), timeout, health: Arc::default() });
+        state.absence = None;
         self.changed.notify_all();
     }
 
     /// Removes an inbox, and returns whether the caller must start a timer thread for `linger`.
-    pub(crate) fn remove(&self, queue: &Arc<Queue>, linger: Duration, keep: Keep) -> bool {
+    pub(crate) fn remove(&self, queue: &Arc<Queue>, departure: Departure) -> bool {
+        let Departure { linger, keep, absence } = departure;
         let mut state = self.state.lock();
         let place = state.workers.iter().position(|worker| Arc::ptr_eq(&worker.queue, queue));
         let removed = place.map(|place| state.workers.remove(place));
@@ -85,6 +104,9 @@ impl Group {
         match keep {
             Keep::Nothing => state.remove(queue),
             Keep::OwnCalls => state.draining.extend(removed),
+        }
+        if was_serving && state.workers.is_empty() {
+            state.absence = absence;
         }
         if linger.is_zero() || !was_serving {
             return false;
@@ -112,16 +134,43 @@ impl Group {
         self.changed.notify_all();
     }
 
+    pub(crate) fn absence(&self) -> Option<Absence> {
+        self.state.lock().absence.clone()
+    }
+
+    /// Replaces an absence that meets a condition. Returns whether there was one.
+    pub(crate) fn replace_absence(&self, new: &Absence, is_old: impl Fn(&Absence) -> bool) -> bool {
+        let mut state = self.state.lock();
+        let Some(old) = state.absence.as_mut().filter(|old| is_old(old)) else { return false };
+        *old = new.clone();
+        true
+    }
+
+    pub(crate) fn take_absence(&self) -> Option<Absence> {
+        self.state.lock().absence.take()
+    }
+
+    pub(crate) fn take_ended_absence(&self, now: Instant) -> Option<Absence> {
+        self.state.lock().absence.take_if(|absence| absence.has_ended(now))
+    }
+
     /// Whether there is no inbox, not even a draining one, and none is expected.
     pub(crate) fn is_unused(&self) -> bool {
         let state = self.state.lock();
         !state.is_offered() && state.draining.is_empty()
     }
 
-    /// Whether the pattern exists for this caller. `None` stands for anyone.
-    pub(crate) fn is_offered_to(&self, caller: Option<u64>) -> bool {
+    /// Returns `None` if the pattern doesn't exist for this caller.
+    pub(crate) fn presence_for(&self, caller: Option<u64>) -> Option<Presence> {
         let state = self.state.lock();
-        state.is_offered() || state.draining_of(caller).next().is_some()
+        if !state.is_vacant_for(caller) {
+            return Some(Presence::Served);
+        }
+        if state.is_offered() {
+            return Some(Presence::Vacant);
+        }
+        let is_withdrawal = state.absence.as_ref()?.is_withdrawal();
+        Some(if is_withdrawal { Presence::Withdrawing } else { Presence::Absent })
     }
 
     /// Whether no inbox could take this caller's call at the moment.

@@ -1,5 +1,6 @@
 //! The registered actions, and how their handlers run.
 
+pub(crate) mod absence;
 pub(crate) mod group;
 pub(crate) mod queue;
 
@@ -25,6 +26,7 @@ use crate::pattern::matcher::{Matcher, Scope};
 use crate::pool::{Pool, Pools};
 use crate::seneca::Outcome;
 use crate::seneca::json::parsed_bytes;
+use crate::sync::{AtomicBool, Ordering};
 use crate::threads;
 
 /// The handler or inboxes for one pattern, along with the threads that serve its calls.
@@ -38,6 +40,8 @@ pub(crate) struct Action {
     pub(crate) parsed_bytes: fn(&str) -> usize,
     /// The outcomes of recent local calls to this action.
     pub(crate) record: Record,
+    /// Whether an operator has retired the pattern, so that it won't become absent.
+    is_retiring: AtomicBool,
 }
 
 enum Kind {
@@ -46,13 +50,25 @@ enum Kind {
     Inboxes(Arc<Group>),
 }
 
+/// Whether an action can take a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Presence {
+    Served,
+    /// It has no inbox, but is still on offer because a new one is expected.
+    Vacant,
+    /// Its last worker has stopped, so it only keeps less specific actions from running.
+    Absent,
+    /// It is absent until it is clear whether its withdrawal is part of a stop.
+    Withdrawing,
+}
+
 /// The receiver of a call.
 #[derive(Clone)]
 pub(crate) struct Target {
     pub(crate) pattern: Pattern,
     pub(crate) action: Arc<Action>,
-    /// Whether the action had no inbox for the caller when it was found.
-    pub(crate) is_vacant: bool,
+    /// What the action was to the caller when it was found.
+    pub(crate) presence: Presence,
     /// For a call to all, the inbox that has to get it.
     worker: Option<Worker>,
 }
@@ -105,25 +121,53 @@ impl Action {
     ) -> Arc<Action> {
         let pool = pools.add(config);
         let waiters = pools.add(config);
-        Arc::new(Action { kind, pool, waiters, parsed_bytes, record: Record::default() })
+        let is_retiring = AtomicBool::new(false);
+        Arc::new(Action {
+            kind,
+            pool,
+            waiters,
+            parsed_bytes,
+            record: Record::default(),
+            is_retiring,
+        })
     }
 
-    /// Whether the action has no inbox for this caller at the moment.
-    fn is_vacant_for(&self, caller: Option<u64>) -> bool {
-        matches!(&self.kind, Kind::Inboxes(group) if group.is_vacant_for(caller))
+    pub(crate) fn group(&self) -> Option<&Arc<Group>> {
+        match &self.kind {
+            Kind::Handler(_) => None,
+            Kind::Inboxes(group) => Some(group),
+        }
     }
 
     /// Whether the action is on offer only because a new inbox is expected.
     pub(crate) fn is_lingering(&self) -> bool {
-        self.is_vacant_for(None) && self.is_offered_to(None)
+        self.presence_for(None) == Some(Presence::Vacant)
     }
 
-    /// An action whose inboxes are all draining exists only for their own workers.
-    fn is_offered_to(&self, caller: Option<u64>) -> bool {
-        match &self.kind {
-            Kind::Handler(_) => true,
-            Kind::Inboxes(group) => group.is_offered_to(caller),
-        }
+    pub(crate) fn is_absent(&self) -> bool {
+        matches!(self.presence_for(None), Some(Presence::Absent | Presence::Withdrawing))
+    }
+
+    pub(crate) fn is_withdrawing(&self) -> bool {
+        self.presence_for(None) == Some(Presence::Withdrawing)
+    }
+
+    /// Whether the action has neither a handler nor an inbox, and isn't lingering.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.group().is_some_and(|group| group.is_unused())
+    }
+
+    pub(crate) fn is_retiring(&self) -> bool {
+        self.is_retiring.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_retiring(&self, is_retiring: bool) {
+        self.is_retiring.store(is_retiring, Ordering::SeqCst);
+    }
+
+    /// An action whose inboxes are all draining can only be called by their own workers.
+    fn presence_for(&self, caller: Option<u64>) -> Option<Presence> {
+        self.group().map_or(Some(Presence::Served), |group| group.presence_for(caller))
     }
 }
 
@@ -136,6 +180,14 @@ impl Drop for Action {
 }
 
 impl Target {
+    pub(crate) fn is_vacant(&self) -> bool {
+        self.presence == Presence::Vacant
+    }
+
+    pub(crate) fn is_absent(&self) -> bool {
+        matches!(self.presence, Presence::Absent | Presence::Withdrawing)
+    }
+
     /// Runs the handler, or waits for an inbox to answer. A panic is returned as an error.
     pub(crate) fn run(&self, mut delivery: Delivery<'_>) -> Outcome {
         let handler = match (&self.action.kind, &self.worker) {
@@ -190,16 +242,16 @@ impl Actions {
         self.matcher.lock().remove(pattern)
     }
 
-    /// Returns the actions that accept a message, the most specific first. They include those that
-    /// only draining inboxes of `caller` serve.
+    /// Returns the actions that accept a message, the most specific first. They include absent
+    /// ones, and those that only draining inboxes of `caller` serve.
     pub(crate) fn matching(&self, caller: Option<u64>, message: &impl Compared) -> Vec<Target> {
         let mut targets = Vec::new();
         for (pattern, action) in self.matcher.lock().matching(message) {
-            if action.is_offered_to(caller) {
+            if let Some(presence) = action.presence_for(caller) {
                 targets.push(Target {
                     pattern: pattern.clone(),
                     action: action.clone(),
-                    is_vacant: action.is_vacant_for(caller),
+                    presence,
                     worker: None,
                 });
             }
@@ -237,7 +289,8 @@ impl Actions {
     ) -> Vec<Target> {
         let mut targets = Vec::new();
         let mut best_by_worker = BTreeMap::new();
-        let open = self.ranked(None, message, passed).filter(|target| is_open(&target.pattern));
+        let ranked = self.ranked(None, message, passed);
+        let open = ranked.filter(|target| !target.is_absent() && is_open(&target.pattern));
         for Target { pattern, action, .. } in open {
             let workers = match &action.kind {
                 Kind::Handler(_) => vec![None],
@@ -250,7 +303,7 @@ impl Actions {
                     targets.push(Target {
                         pattern,
                         action: action.clone(),
-                        is_vacant: false,
+                        presence: Presence::Served,
                         worker,
                     });
                 }
@@ -259,17 +312,35 @@ impl Actions {
         targets
     }
 
+    /// Returns the number of actions that count toward the limit.
     pub(crate) fn len(&self) -> usize {
-        self.matcher.lock().iter().count()
+        self.matcher.lock().iter().filter(|(_, action)| !action.is_unused()).count()
     }
 
-    pub(crate) fn contains(&self, pattern: &Pattern) -> bool {
-        self.matcher.lock().iter().any(|(known, _)| known == pattern)
+    pub(crate) fn get(&self, pattern: &Pattern) -> Option<Arc<Action>> {
+        self.matcher.lock().get_mut(pattern).cloned()
+    }
+
+    pub(crate) fn all(&self) -> Vec<(Pattern, Arc<Action>)> {
+        self.matcher.lock().iter().map(|(pattern, it)| (pattern.clone(), it.clone())).collect()
+    }
+
+    /// Removes the actions that are neither used nor absent, and returns their patterns.
+    pub(crate) fn remove_unused(&self) -> Vec<Pattern> {
+        let mut matcher = self.matcher.lock();
+        let unused = matcher.iter().filter(|(_, action)| action.is_unused() && !action.is_absent());
+        let patterns = Vec::from_iter(unused.map(|(pattern, _)| pattern.clone()));
+        for pattern in &patterns {
+            matcher.remove(pattern);
+        }
+        patterns
     }
 
     /// Returns the patterns that are offered to every caller.
     pub(crate) fn patterns(&self) -> Vec<Pattern> {
-        self.patterns_where(|action| action.is_offered_to(None))
+        self.patterns_where(|action| {
+            matches!(action.presence_for(None), Some(Presence::Served | Presence::Vacant))
+        })
     }
 
     /// Returns the sorted patterns of the actions that meet a condition.

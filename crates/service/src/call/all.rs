@@ -67,7 +67,7 @@ pub(super) fn gather(attempt: Attempt) -> Result<Vec<Answer<String>>, ActError> 
     attempt.within_service(|fields| {
         let answers = attempt.wait(|| ask_everyone(&attempt, fields));
         if answers.is_empty() {
-            return Err(ActError::NotFound { message: fields.shown() });
+            return Err(ActError::not_found(fields.shown()));
         }
         for answer in &answers {
             if let Err(error) = &answer.result {
@@ -111,8 +111,9 @@ fn ask_everyone(attempt: &Arc<Attempt>, fields: &Fields<'_>) -> Vec<Answer<Strin
     let call = attempt.local_call();
     // A caller with its own router only knows of the actions that are on offer.
     let is_known = |offered| !attempt.metadata.passed.contains(&offered);
+    let search = attempt.search();
     let is_open =
-        |own: &_| attempt.may_answer(own) || attempt.offered_as(own, fields).is_some_and(is_known);
+        |own: &_| search.may_answer(own) || search.offered_as(own, fields).is_some_and(is_known);
     let targets = runtime.actions.find_all(fields, &attempt.skipped_here(), is_open);
     let here: Vec<Started> = targets.into_iter().map(|target| call.start(target)).collect();
     let mut elsewhere = Vec::new();

@@ -115,6 +115,8 @@ pub(super) struct Tried {
     lost: Option<ActError>,
     /// The most specific refusal.
     refused: Option<ActError>,
+    /// The best pattern, if it has turned out to be absent.
+    absent: Option<Pattern>,
 }
 
 impl Attempt {
@@ -253,14 +255,12 @@ impl Attempt {
 
     /// Logs how a call has ended, unless the error is the application's own.
     pub(super) fn log_error(&self, fields: &Fields<'_>, error: &ActError) {
-        if let ActError::NotFound { .. } = error
-            && let Some(lost) = self.runtime.directory.lost(fields)
-        {
-            let pattern = lost.to_string();
+        if let ActError::NotFound { details: Some(details), .. } = error {
+            let pattern = &details["absent"];
             log_limited!(
                 Level::Warn,
-                lost,
-                "a call found no action, because {pattern:?} has lost its last provider"
+                pattern.as_str(),
+                "a call found no action, because {pattern} has lost its last provider"
             );
             return;
         }
@@ -330,12 +330,26 @@ impl Attempt {
     /// Returns the next place to try.
     ///
     /// If the best pattern is vacant and nobody else can take the call, this waits. The pattern soon
-    /// either gets a handler or is withdrawn, and only then may the call go to a less specific one.
+    /// gets a handler, becomes absent or is retired, and only in the last case may the call go to a
+    /// less specific one.
     fn next_place(&self, fields: &Fields<'_>, tried: &mut Tried) -> Option<(Route, Place)> {
         let directory = &self.runtime.directory;
         loop {
             let version = directory.version();
             let route = self.route(fields)?;
+            if route.is_absent() {
+                let is_withdrawing = self.is_withdrawing(&route);
+                if is_withdrawing && !route.has_alternatives {
+                    return None;
+                }
+                if is_withdrawing && sync::now() < self.deadline {
+                    self.wait(|| directory.wait_for_change(version, self.deadline));
+                } else if directory.version() == version {
+                    tried.absent = Some(route.pattern);
+                    return None;
+                }
+                continue;
+            }
             if tried.pattern.as_ref() != Some(&route.pattern) {
                 tried.begin_round(&route.pattern);
             }
@@ -376,7 +390,7 @@ impl Attempt {
         let can_wait = route.expects_worker() || tried.should_wait;
         let is_shunned = |record| can_wait && self.health_in(record).awaits_probe(sync::now());
         let own =
-            route.own.as_ref().filter(|own| !own.is_vacant && !is_shunned(&own.action.record));
+            route.own.as_ref().filter(|own| !own.is_vacant() && !is_shunned(&own.action.record));
         let own = own.filter(|_| !tried.is_refused_here).cloned();
         if route.offers().is_empty() {
             return own.map(Place::Local);
@@ -712,13 +726,16 @@ impl Tried {
             return lost;
         }
         if let Some(refused) = self.refused
-            && !matches!(refused, ActError::NotFound { .. })
+            && !matches!(refused, ActError::NotFound { details: None, .. })
         {
             return refused;
+        }
+        if let Some(pattern) = self.absent {
+            return ActError::absent(fields.shown(), &pattern);
         }
         if !self.problems.is_empty() {
             return ActError::Unreachable { problems: self.problems };
         }
-        ActError::NotFound { message: fields.shown() }
+        ActError::not_found(fields.shown())
     }
 }

@@ -33,6 +33,7 @@ use crate::sync;
 use crate::work::{Cause, Need, Permit, Role};
 
 pub use all::Answer;
+pub(crate) use route::Search;
 
 /// A builder for a call with custom options, created by [`Service::call`](crate::Service::call).
 ///

@@ -24,14 +24,33 @@ pub(crate) struct Advertisement {
     /// The patterns that have lost their last worker, but are expected to get another.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) vacant: Vec<String>,
+    /// Identifies this run of the service. A pattern that the same run no longer lists has been
+    /// retired, whereas the key is only deleted in a stop. Without this field, the two can't be
+    /// told apart, so the patterns never become absent.
+    #[serde(default)]
+    pub(crate) instance: Option<String>,
+    /// The patterns that the application has withdrawn, but whose withdrawal may yet turn out to be
+    /// part of a stop.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) withdrawing: Vec<String>,
+    /// The patterns whose last worker has stopped, and that are no longer vacant.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) absent: Vec<String>,
+    /// The patterns on offer that won't become absent, because an operator has retired them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) retiring: Vec<String>,
 }
 
-/// A valid [`Advertisement`].
+/// A valid [`Advertisement`], with its patterns sorted.
 pub(super) struct Advertised {
     pub(super) addr: String,
     /// These include the vacant ones.
     pub(super) patterns: Vec<Pattern>,
     pub(super) vacant: Vec<Pattern>,
+    pub(super) instance: Option<String>,
+    pub(super) withdrawing: Vec<Pattern>,
+    pub(super) absent: Vec<Pattern>,
+    pub(super) retiring: Vec<Pattern>,
 }
 
 /// Validates the actions that a node publishes.
@@ -52,6 +71,10 @@ pub(super) fn read(peer: PeerAddr, published: &Advertisement) -> Result<Advertis
         addr: addr.to_string(),
         patterns: parse_sorted(published.patterns.iter().chain(&published.vacant))?,
         vacant: parse_sorted(published.vacant.iter())?,
+        instance: published.instance.clone(),
+        withdrawing: parse_sorted(published.withdrawing.iter())?,
+        absent: parse_sorted(published.absent.iter())?,
+        retiring: parse_sorted(published.retiring.iter())?,
     })
 }
 

@@ -1,19 +1,21 @@
 //! Tracks the actions that other nodes publish in their maps, until those nodes fail or leave.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
 use fastrand::Rng;
-use grapevine_cluster::support::{Published, Subscribers};
+use grapevine_cluster::support::Subscribers;
 use grapevine_cluster::{
     Member, MemberFilter, MemberState, Name, Node, PeerAddr, Subscription, Value,
 };
 use log::Level;
-use serde::Serialize;
 
+use crate::actions::absence::Ending;
+use crate::client::absences::{Absences, Ended, Fate, Origin};
 use crate::client::advertisement::{Advertised, Advertisement, KEY, read};
 use crate::client::connection::{Common, Retired};
+use crate::client::events::{ServiceEvent, ServiceInfo};
 use crate::client::provider::{Location, Provider};
 use crate::config::ServiceConfig;
 use crate::lock::{Condvar, Mutex, MutexGuard};
@@ -28,81 +30,6 @@ use crate::stats::{Counters, ProviderStats};
 use crate::sync::{self, AtomicBool, Ordering};
 use crate::threads::{self, CLOSING_TIME};
 
-/// How many patterns without a provider are remembered for the log.
-const MAX_LOST: usize = 256;
-
-/// The actions offered by one node, or by a service outside the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct ServiceInfo {
-    /// The node's gossip address, or `None` for a service outside the cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub peer: Option<PeerAddr>,
-    /// The node's name, or `None` for a service outside the cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub name: Option<Name>,
-    /// The address at which the actions can be called.
-    pub addr: String,
-    /// The actions' patterns, in sorted order.
-    pub patterns: Vec<Pattern>,
-}
-
-/// A change in the actions that other nodes offer.
-///
-/// When serialized, the `event` field names the variant, for example `service_offered`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[serde(tag = "event", rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum ServiceEvent {
-    /// A node has started offering actions.
-    #[serde(rename = "service_offered")]
-    Offered(ServiceInfo),
-    /// A node's actions or service address changed.
-    #[serde(rename = "service_changed")]
-    Changed(ServiceInfo),
-    /// A node no longer offers any actions, because it removed them, closed its service, failed or
-    /// left.
-    #[serde(rename = "service_withdrawn")]
-    Withdrawn(ServiceInfo),
-    /// The subscriber fell behind and lost the oldest events. Call
-    /// [`Service::services`](crate::Service::services) to catch up.
-    #[non_exhaustive]
-    Missed {
-        /// The number of lost events.
-        count: u64,
-    },
-    /// This service was closed, or its node has stopped. This is the last event.
-    Stopped,
-}
-
-#[doc(hidden)]
-impl Published for ServiceEvent {
-    type Filter = ();
-
-    fn passes(&self, (): &()) -> bool {
-        true
-    }
-
-    fn is_last(&self) -> bool {
-        matches!(self, ServiceEvent::Stopped)
-    }
-
-    fn missed(count: u64) -> Self {
-        ServiceEvent::Missed { count }
-    }
-
-    fn bytes(&self) -> usize {
-        match self {
-            ServiceEvent::Offered(info)
-            | ServiceEvent::Changed(info)
-            | ServiceEvent::Withdrawn(info) => {
-                info.patterns.iter().map(|it| size_of::<Pattern>() + it.to_string().len()).sum()
-            }
-            ServiceEvent::Missed { .. } | ServiceEvent::Stopped => 0,
-        }
-    }
-}
-
 /// The providers of each action, and the subscribers to their changes.
 pub(crate) struct Directory {
     state: Mutex<State>,
@@ -116,10 +43,14 @@ struct State {
     closed: bool,
     /// Grows with every change to the remote or local actions.
     version: u64,
+    /// An absent pattern is in here too, without any offer.
     matcher: Matcher<Offers>,
     known: BTreeMap<Source, Known>,
-    /// The latest patterns to lose their last provider, which explain why calls fail.
-    lost: VecDeque<Pattern>,
+    absences: Absences,
+    /// The instance that each member advertises, and the patterns that it lists as absent.
+    instances: BTreeMap<PeerAddr, (String, Vec<Pattern>)>,
+    /// The patterns that this node offers, sorted.
+    own: Vec<Pattern>,
     rng: Rng,
 }
 
@@ -174,10 +105,19 @@ struct Known {
     info: ServiceInfo,
     /// The vacant ones among its patterns, sorted.
     vacant: Vec<Pattern>,
+    /// See [`Advertisement::retiring`].
+    retiring: Vec<Pattern>,
     provider: Arc<Provider>,
     generation: u64,
     /// The published value, as received.
     value: Option<Value>,
+}
+
+/// A live member's advertisement, before it is parsed.
+struct Seen {
+    location: Location,
+    generation: u64,
+    value: Value,
 }
 
 impl Known {
@@ -202,18 +142,62 @@ impl State {
                 }
             }
         }
+        self.absences.remove(|pattern| known.info.patterns.binary_search(pattern).is_ok());
         self.known.insert(source, known);
     }
 
     fn without_provider(&mut self, patterns: &[Pattern]) -> Vec<Pattern> {
-        patterns.iter().filter(|it| self.matcher.get_mut(it).is_none()).cloned().collect()
+        let has_none = |it: &&Pattern| self.matcher.get_mut(it).is_none_or(|it| it.is_empty());
+        patterns.iter().filter(has_none).cloned().collect()
     }
 
-    /// Remembers which of a provider's former patterns nobody offers now.
-    fn note_lost(&mut self, former: &[Pattern]) {
-        let lost = self.without_provider(former);
-        self.lost.extend(lost);
-        self.lost.drain(..self.lost.len().saturating_sub(MAX_LOST));
+    /// Makes these patterns absent, unless someone offers them or they are absent already.
+    fn begin_absences(&mut self, origin: Origin, patterns: &[Pattern]) {
+        let mut lost = BTreeSet::new();
+        for pattern in patterns {
+            if self.matcher.get_mut(pattern).is_none() && self.own.binary_search(pattern).is_err() {
+                self.matcher.insert(pattern.clone(), Offers::default());
+                lost.insert(pattern.clone());
+            }
+        }
+        self.absences.begin(origin, lost);
+    }
+
+    /// Begins and ends absences after a change at `peer`, which has replaced the provider `before`.
+    fn follow(
+        &mut self,
+        node: &Node,
+        peer: PeerAddr,
+        member: Option<&Member>,
+        before: Option<&Known>,
+        advertised: Option<&Advertised>,
+    ) -> Vec<Ended> {
+        let (former, listed_before) = self.instances.remove(&peer).unzip();
+        if let (Some(known), Some(instance)) = (before, former) {
+            let mut patterns = known.info.patterns.clone();
+            patterns.retain(|pattern| known.retiring.binary_search(pattern).is_err());
+            let name = known.provider.name.clone();
+            self.begin_absences(Origin { peer, name, instance }, &patterns);
+        }
+        if let (Some(member), Some(advertised)) = (member, advertised)
+            && let Some(instance) = advertised.instance.clone()
+        {
+            self.instances.insert(peer, (instance.clone(), advertised.absent.clone()));
+            // This node may never have seen them on offer. Those that were listed before may have
+            // been retired by another provider since.
+            let listed_before = listed_before.unwrap_or_default();
+            let mut patterns = advertised.absent.clone();
+            patterns.retain(|pattern| listed_before.binary_search(pattern).is_err());
+            self.begin_absences(Origin { peer, name: member.name.clone(), instance }, &patterns);
+        }
+        self.absences.review(peer, |origin| Fate::of(origin, node, member, advertised), sync::now())
+    }
+
+    /// Lets less specific actions take the calls of patterns that were absent.
+    fn release(&mut self, patterns: &[Pattern]) {
+        for pattern in patterns {
+            self.matcher.remove(pattern);
+        }
     }
 
     fn remove(&mut self, source: &Source) -> Option<Known> {
@@ -251,7 +235,9 @@ impl Directory {
             version: 0,
             matcher: Matcher::new(),
             known: BTreeMap::new(),
-            lost: VecDeque::new(),
+            absences: Absences::new(config.absence_time),
+            instances: BTreeMap::new(),
+            own: Vec::new(),
             rng: Rng::with_seed(sync::unpredictable()),
         };
         let directory = Directory {
@@ -284,6 +270,7 @@ impl Directory {
             },
             provider: Arc::new(Provider::new(addr, None, &self.common)),
             vacant: Vec::new(),
+            retiring: Vec::new(),
             generation: 0,
             value: None,
         });
@@ -300,12 +287,15 @@ impl Directory {
         let mut peers: Vec<PeerAddr> =
             node.members(MemberFilter::all().without_self()).iter().map(|info| info.peer).collect();
         // Include the nodes that are no longer members: `refresh` removes their actions.
-        for source in self.state.lock().known.keys() {
+        let state = self.state.lock();
+        peers.extend(state.instances.keys().copied().chain(state.absences.peers()));
+        for source in state.known.keys() {
             if let Source::Node(peer) = source {
                 peers.push(*peer);
             }
         }
-        for peer in peers {
+        drop(state);
+        for peer in BTreeSet::from_iter(peers) {
             self.refresh(node, peer);
         }
     }
@@ -321,109 +311,158 @@ impl Directory {
             self.common.retire_failed(peer);
         }
         let live = member
-            .filter(|info| info.state == MemberState::Alive && !info.duplicate && !info.is_self)
-            .map(|info| (info.generation, is_in_own_zone(node, &info), info.zone));
+            .as_ref()
+            .filter(|info| info.state == MemberState::Alive && !info.duplicate && !info.is_self);
         // Version 0 marks a value from before a restart. It does not describe the current process.
         let entry = node.entry(peer, KEY).filter(|entry| !entry.stale || entry.version > 0);
         if state.closed {
             return;
         }
         let source = Source::Node(peer);
-        let Some((generation, is_near, zone)) = live else {
-            self.withdraw(state, &source, Retired::Gone);
-            return;
-        };
-        let Some(entry) = entry else {
-            if let Some(known) = state.known.get(&source) {
-                let reason = known.reason_to_retire(generation);
-                self.withdraw(state, &source, reason);
-            }
-            return;
-        };
-        let name = entry.name;
-        let value = entry.value;
-        let member = Location { cluster: node.cluster(), peer, name: name.clone(), is_near, zone };
-        if let Some(known) = state.known.get(&source)
-            && known.value.as_ref() == Some(&value)
-            && known.provider.runs_on(&member)
+        let seen = live.zip(entry).map(|(info, entry)| Seen {
+            location: Location {
+                cluster: node.cluster(),
+                peer,
+                name: entry.name,
+                is_near: is_in_own_zone(node, info),
+                zone: info.zone.clone(),
+            },
+            generation: info.generation,
+            value: entry.value,
+        });
+        if let Some(Seen { location, generation, value }) = &seen
+            && let Some(known) = state.known.get(&source)
+            && known.value.as_ref() == Some(value)
+            && known.provider.runs_on(location)
         {
             // A new generation is a new process, so it starts with a clean record.
-            if known.generation != generation
+            if known.generation != *generation
                 && let Some(known) = state.remove(&source)
             {
                 known.provider.reset_backoff();
-                state.insert(source, Known { generation, ..known });
+                state.insert(source, Known { generation: *generation, ..known });
             }
             return;
         }
-        let published = value.decode::<Advertisement>().map_err(|error| error.to_string());
-        let Advertised { addr, patterns, vacant } =
-            match published.and_then(|published| read(peer, &published)) {
-                Ok(published) => published,
-                Err(problem) => {
-                    self.common.counters.refuse(
-                        "bad_advertisement",
-                        Some(peer.socket_addr()),
-                        &problem,
-                    );
-                    self.withdraw(state, &source, Retired::Withdrawn);
-                    return;
-                }
-            };
-        let info = ServiceInfo { peer: Some(peer), name: Some(name), addr, patterns };
-        let new = state.without_provider(&info.patterns);
+        let current = seen.and_then(|seen| Some((self.read(peer, &seen.value)?, seen)));
+        let advertised = current.as_ref().map(|(advertised, _)| advertised);
+        let new = state.without_provider(advertised.map_or(&[], |it| &it.patterns));
         let before = state.remove(&source);
-        let former = before.as_ref().map(|known| known.info.patterns.clone()).unwrap_or_default();
-        let event = match &before {
-            None => Some(ServiceEvent::Offered(info.clone())),
-            Some(known) if known.info == info => None,
-            Some(_) => Some(ServiceEvent::Changed(info.clone())),
-        };
-        let provider = match before {
-            // Keep the connections if the address is the same.
-            Some(known) if known.info.addr == info.addr && known.provider.runs_on(&member) => {
-                known.provider
+        let after = current.as_ref().and_then(|(it, seen)| self.known(it, seen, before.as_ref()));
+        let event = match (&before, &after) {
+            (None, Some(after)) => Some(ServiceEvent::Offered(after.info.clone())),
+            (Some(before), None) => Some(ServiceEvent::Withdrawn(before.info.clone())),
+            (Some(before), Some(after)) if before.info != after.info => {
+                Some(ServiceEvent::Changed(after.info.clone()))
             }
-            before => {
-                if let Some(known) = before {
-                    known.provider.retire(known.reason_to_retire(generation));
-                }
-                Arc::new(Provider::new(&info.addr, Some(&member), &self.common))
-            }
+            _ => None,
         };
-        provider.reset_backoff();
-        state.insert(source, Known { info, vacant, provider, generation, value: Some(value) });
-        state.lost.retain(|pattern| new.binary_search(pattern).is_err());
-        state.note_lost(&former);
+        let provider = after.as_ref().map(|known| known.provider.clone());
+        if let Some(known) = after {
+            state.insert(source, known);
+        }
+        let ended = state.follow(node, peer, member.as_ref(), before.as_ref(), advertised);
         if let Some(event) = event {
             self.publish(&event);
         }
-        self.wake_waiters(state);
-        if let Some(first) = new.first() {
+        let has_changed = before.is_some() || advertised.is_some() || !ended.is_empty();
+        if !has_changed {
+            return;
+        }
+        self.conclude(state, ended);
+        if let (Some(provider), Some(first)) = (&provider, new.first()) {
+            let name = &provider.name;
+            log_limited!(Level::Info, first, "{name} now offers {}", pattern::listed(&new));
+        }
+        let is_kept =
+            |it: &Known| provider.as_ref().is_some_and(|new| Arc::ptr_eq(new, &it.provider));
+        if let Some(known) = before.filter(|it| !is_kept(it)) {
+            let reason = live.map_or(Retired::Gone, |info| known.reason_to_retire(info.generation));
             log_limited!(
-                Level::Info,
-                first,
-                "{} now offers {}",
-                member.name,
-                pattern::listed(&new)
+                Level::Debug,
+                known.provider.addr,
+                "{} gets no more calls for {}, because {}",
+                known.provider,
+                pattern::listed(&known.info.patterns),
+                reason.as_str()
             );
+            known.provider.retire(reason);
         }
     }
 
-    fn withdraw(&self, mut state: MutexGuard<'_, State>, source: &Source, reason: Retired) {
-        let Some(known) = state.remove(source) else { return };
-        state.note_lost(&known.info.patterns);
-        self.publish(&ServiceEvent::Withdrawn(known.info.clone()));
+    /// Parses what a node has published, or counts it as refused.
+    fn read(&self, peer: PeerAddr, value: &Value) -> Option<Advertised> {
+        let published = value.decode::<Advertisement>().map_err(|error| error.to_string());
+        let advertised = published.and_then(|published| read(peer, &published));
+        let from = Some(peer.socket_addr());
+        advertised.inspect_err(|it| self.common.counters.refuse("bad_advertisement", from, it)).ok()
+    }
+
+    /// Returns the provider that an advertisement describes, or `None` if it offers nothing.
+    fn known(&self, advertised: &Advertised, seen: &Seen, before: Option<&Known>) -> Option<Known> {
+        let Advertised { addr, patterns, vacant, retiring, .. } = advertised;
+        let Seen { location, generation, value } = seen;
+        if patterns.is_empty() {
+            return None;
+        }
+        // Keep the connections if the address is the same.
+        let provider = match before {
+            Some(it) if it.info.addr == *addr && it.provider.runs_on(location) => {
+                it.provider.clone()
+            }
+            _ => Arc::new(Provider::new(addr, Some(location), &self.common)),
+        };
+        provider.reset_backoff();
+        Some(Known {
+            info: ServiceInfo {
+                peer: Some(location.peer),
+                name: Some(location.name.clone()),
+                addr: addr.clone(),
+                patterns: patterns.clone(),
+            },
+            vacant: vacant.clone(),
+            retiring: retiring.clone(),
+            provider,
+            generation: *generation,
+            value: Some(value.clone()),
+        })
+    }
+
+    /// Notes the sorted patterns that this node offers. They aren't absent, whoever else has gone.
+    pub(crate) fn set_own(&self, patterns: Vec<Pattern>) {
+        let mut state = self.state.lock();
+        let back = state.absences.remove(|pattern| patterns.binary_search(pattern).is_ok());
+        state.release(&back);
+        state.own = patterns;
+    }
+
+    /// Ends the absence of a pattern, if it is absent.
+    pub(crate) fn retire(&self, pattern: &Pattern) {
+        let mut state = self.state.lock();
+        let patterns = state.absences.remove(|it| it == pattern);
+        self.conclude(state, vec![Ended { patterns, ending: Ending::Retired }]);
+    }
+
+    /// Ends the absences whose time is up, and returns when the next one is due.
+    pub(crate) fn expire(&self) -> Option<Instant> {
+        let mut state = self.state.lock();
+        let ended = state.absences.expire(sync::now());
+        let next_deadline = state.absences.next_deadline();
+        if !ended.is_empty() {
+            self.conclude(state, ended);
+        }
+        next_deadline
+    }
+
+    /// Completes a change, in which these absences have ended.
+    fn conclude(&self, mut state: MutexGuard<'_, State>, ended: Vec<Ended>) {
+        for Ended { patterns, .. } in &ended {
+            state.release(patterns);
+        }
         self.wake_waiters(state);
-        log_limited!(
-            Level::Debug,
-            known.provider.addr,
-            "{} gets no more calls for {}, because {}",
-            known.provider,
-            pattern::listed(&known.info.patterns),
-            reason.as_str()
-        );
-        known.provider.retire(reason);
+        for Ended { patterns, ending } in ended {
+            ending.log(&patterns);
+        }
     }
 
     /// Publishes an event. Callers hold the lock, so that the events are in order.
@@ -463,14 +502,30 @@ impl Directory {
         [first, second].into_iter().min_by_key(|offer| offer.provider.in_flight()).cloned()
     }
 
-    /// Returns the patterns that accept a message, the most specific first.
+    /// Returns the patterns that accept a message, the most specific first. An absent one has no
+    /// offers.
     pub(crate) fn matching(&self, message: &impl Compared) -> Vec<(Pattern, Offers)> {
         self.state.lock().matcher.matching(message).into_iter().cloned().collect()
     }
 
-    /// Returns a pattern for this message that has lost its last provider.
-    pub(crate) fn lost(&self, message: &impl Compared) -> Option<Pattern> {
-        self.state.lock().lost.iter().rev().find(|pattern| pattern.accepts(message)).cloned()
+    /// Returns whether another node offers exactly this pattern, or it is absent there.
+    pub(crate) fn knows(&self, pattern: &Pattern) -> bool {
+        self.state.lock().matcher.get_mut(pattern).is_some()
+    }
+
+    pub(crate) fn absent(&self) -> Vec<Pattern> {
+        self.state.lock().absences.patterns().cloned().collect()
+    }
+
+    /// Returns whether an absent pattern is about to be retired, unless its last provider stops.
+    pub(crate) fn is_withdrawing(&self, pattern: &Pattern) -> bool {
+        self.state.lock().absences.is_withdrawing(pattern)
+    }
+
+    /// Returns whether a pattern is absent, and its last provider had this name or address.
+    pub(crate) fn is_absent_from(&self, pattern: &Pattern, member: &Name) -> bool {
+        let is_named = |it: &Origin| it.name == *member || member.as_addr() == Some(it.peer);
+        self.state.lock().absences.origin_of(pattern).is_some_and(is_named)
     }
 
     /// Returns every provider that has an action for a message.
@@ -490,26 +545,8 @@ impl Directory {
         providers
     }
 
-    /// Waits until another node offers an action for this message, or `is_local` finds one here.
-    pub(crate) fn wait_for(
-        &self,
-        message: &impl Compared,
-        deadline: Instant,
-        is_local: impl Fn() -> bool,
-    ) -> bool {
-        let mut state = self.state.lock();
-        let mut timed_out = false;
-        loop {
-            if is_local() || !state.matcher.matching(message).is_empty() {
-                return true;
-            }
-            if state.closed || timed_out {
-                return false;
-            }
-            let waited = self.changed.wait_until(state, deadline);
-            state = waited.guard;
-            timed_out = waited.timed_out;
-        }
+    pub(crate) fn is_closed(&self) -> bool {
+        self.state.lock().closed
     }
 
     /// Returns the number to pass to [`Directory::wait_for_change`].
@@ -579,6 +616,7 @@ impl Directory {
         let mut state = self.state.lock();
         state.closed = true;
         state.matcher = Matcher::new();
+        state.absences.remove(|_| true);
         let known = std::mem::take(&mut state.known);
         let mut subscribers = self.subscribers.lock();
         subscribers.publish(&ServiceEvent::Stopped);

@@ -61,7 +61,12 @@ pub(super) fn standard(code: &str, message: &str) -> Message {
 pub(super) fn sent(error: &ActError) -> Message {
     match error {
         ActError::Failed(failure) => sent_failure(failure),
-        ActError::NotFound { message } => standard(
+        ActError::NotFound { details: Some(details), .. } => {
+            let mut sent = standard(code::NOT_FOUND, &error.to_string());
+            sent.insert("details".to_owned(), (**details).clone());
+            sent
+        }
+        ActError::NotFound { message, details: None } => standard(
             code::NOT_FOUND,
             &format!(
                 "seneca: {NOT_FOUND}{message}{NO_DEFAULT} result provided (using a default$ \
@@ -197,7 +202,11 @@ impl WireError {
         let message = self.message().unwrap_or("an error without a message");
         match own_code {
             code::NOT_FOUND if is_not_run => {
-                ActError::NotFound { message: "the message".to_owned() }
+                let shown = "the message".to_owned();
+                match self.error.get("details").and_then(|details| text_at(details, "absent")) {
+                    Some(pattern) => ActError::absent(shown, &pattern),
+                    None => ActError::not_found(shown),
+                }
             }
             // Seneca's own text quotes the message.
             code::NOT_FOUND => ActError::Failed(Failure::new(

@@ -137,7 +137,7 @@ fn errors_survive_a_round_trip() {
 fn not_run_is_sent_only_if_no_action_was_run() {
     let failure = Failure::new("printer_busy", "it prints");
     let cases = [
-        (ActError::NotFound { message: "{}".to_owned() }, true),
+        (ActError::not_found("{}".to_owned()), true),
         (ActError::Failed(failure.clone()), false),
         (ActError::Failed(failure.clone().not_run()), true),
         // A handler passed this error on, and may have done something.

@@ -7,7 +7,7 @@ use log::Level;
 use serde_json::Value;
 
 use crate::actions::queue::gone_before;
-use crate::actions::{Action, Delivery, Target};
+use crate::actions::{Action, Delivery, Presence, Target};
 use crate::answers::Key;
 use crate::config::LONGEST;
 use crate::context::{Context, Metadata};
@@ -34,6 +34,10 @@ use crate::work::{Cause, Need, Permit, Role};
 
 /// How long an outdated connection stays open after its caller has been asked to reconnect.
 const LEAVING_TIME: Duration = Duration::from_secs(5);
+
+/// How long a request from outside the cluster waits for a withdrawal to take effect. That holds up
+/// its connection.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Enough for the part of an answer that is neither its head nor its result.
 const TAIL_BYTES: usize = 64;
@@ -288,15 +292,14 @@ impl<'a> Requests<'a> {
         metadata.is_routed = chosen.is_some();
         let pins = runtime.config.pins.iter();
         metadata.pins = pins.filter(|pin| pin.matches_fields(&fields)).cloned().collect();
-        let not_found = || ActError::NotFound { message: fields.shown() };
+        let not_found = || ActError::not_found(fields.shown());
         let is_open = |pattern: &_| runtime.is_open_to_others(pattern, &fields);
         let targets = if request.mode.is_for_all() {
             runtime.actions.find_all(&fields, &metadata.passed, is_open)
         } else if let Some(chosen) = &chosen {
             vec![find_chosen(runtime, chosen, &fields, &metadata.passed)?]
         } else {
-            let mut ranked = runtime.actions.ranked(None, &fields, &metadata.passed);
-            Vec::from_iter(ranked.find(|target| is_open(&target.pattern)))
+            vec![find_best(runtime, request, &fields, &metadata.passed)?]
         };
         let action = targets.first().ok_or_else(not_found)?.action.clone();
         let cause = if request.sync { Cause::New } else { Cause::Unconfirmed };
@@ -383,6 +386,36 @@ pub(crate) fn please_reconnect(runtime: &Runtime, problem: &str) -> Vec<u8> {
     seneca::refusal(&head, now, code::RECONNECT, problem)
 }
 
+/// Finds the action for a caller that has chosen this member rather than a pattern.
+fn find_best(
+    runtime: &Runtime,
+    request: &Request<'_>,
+    message: &Fields<'_>,
+    passed: &[Pattern],
+) -> Result<Target, ActError> {
+    let not_found = || ActError::not_found(message.shown());
+    let is_member = request.receiver.is_some();
+    let deadline = sync::now() + WITHDRAWAL_TIMEOUT;
+    loop {
+        let version = runtime.directory.version();
+        let ranked = runtime.actions.ranked(None, message, passed);
+        let mut open = ranked.filter(|it| runtime.is_open_to_others(&it.pattern, message));
+        let best = open.next().ok_or_else(not_found)?;
+        match best.presence {
+            Presence::Served | Presence::Vacant => return Ok(best),
+            Presence::Withdrawing if open.next().is_none() => return Err(not_found()),
+            // A member tries again by itself.
+            Presence::Withdrawing if is_member => return Err(ActError::vacant()),
+            Presence::Withdrawing if sync::now() < deadline => {
+                runtime.directory.wait_for_change(version, deadline);
+            }
+            Presence::Withdrawing | Presence::Absent => {
+                return Err(ActError::absent(message.shown(), &best.pattern));
+            }
+        }
+    }
+}
+
 /// Finds the action that a caller has chosen, or a more specific version that the caller hasn't
 /// heard of yet. A less specific one won't do, because another member may offer the chosen pattern.
 fn find_chosen(
@@ -392,7 +425,8 @@ fn find_chosen(
     passed: &[Pattern],
 ) -> Result<Target, ActError> {
     let mut is_offered = false;
-    for target in runtime.actions.matching(None, message) {
+    // The caller knows better whether a pattern that is absent here has been retired elsewhere.
+    for target in runtime.actions.matching(None, message).into_iter().filter(|it| !it.is_absent()) {
         let own = &target.pattern;
         let is_chosen = own == chosen || runtime.offered_as(own).contains(chosen);
         let fits = is_chosen || (own.is_within(chosen) && precedence(own, chosen).is_lt());
@@ -401,11 +435,7 @@ fn find_chosen(
         }
         is_offered |= is_chosen;
     }
-    Err(if is_offered {
-        ActError::NotFound { message: message.shown() }
-    } else {
-        ActError::vacant()
-    })
+    Err(if is_offered { ActError::not_found(message.shown()) } else { ActError::vacant() })
 }
 
 /// Drops the calls that have expired behind hung handlers. A pool only does so when it gets another

@@ -84,7 +84,7 @@ fn among_the_others_the_most_specific_pattern_wins() {
         assert_eq!(by(&caller.act::<Value>("role:api,cmd:other").unwrap()), "general");
         assert_eq!(by(&caller.act::<Value>("role:api,zone:eu").unwrap()), "outside");
     }
-    drop(special);
+    special.remove("role:api,cmd:special").unwrap();
     finds_offers(&caller, "role:api,cmd:special", 0);
     assert_eq!(by(&caller.act::<Value>("role:api,cmd:special").unwrap()), "general");
 }

@@ -9,6 +9,8 @@ extern crate grapevine_watchdog;
 mod common;
 mod harness;
 
+mod absences;
+mod absences_at_random;
 mod addresses;
 mod bad_lines;
 mod bad_providers;

@@ -186,7 +186,7 @@ fn waiting_calls_fall_back_once_the_pattern_is_no_longer_offered() {
     echo(&host, GENERAL, "general");
     let worker = start_worker(&host);
     finds_offers(&caller, GERMAN, 1);
-    worker.withdraw(None, ms(200));
+    worker.withdraw(Some(&GERMAN.parse().unwrap()), ms(200));
     thread::scope(|scope| {
         for from in [&caller, &host] {
             scope.spawn(|| assert_eq!(who_answers(from), "general"));

@@ -129,6 +129,12 @@ pub struct Forget {
 #[serde(deny_unknown_fields)]
 pub struct Services {}
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Retire {
+    pattern: grapevine_service::Pattern,
+}
+
 /// The default timeout of `ping`.
 const PING_WAIT: Duration = Duration::from_secs(2);
 
@@ -210,11 +216,24 @@ impl Query for Services {
     fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         let own = Some(agent.node.addr());
         let line = |info: ServiceInfo| ServiceLine { is_self: info.peer == own, info };
-        let services = agent.service.services().into_iter().map(line).collect();
+        // A pattern may become absent or come back in between, and must be in one of the lists.
+        let mut absent = agent.service.absent();
+        let services: Vec<_> = agent.service.services().into_iter().map(line).collect();
+        absent.extend(agent.service.absent());
+        absent
+            .retain(|it| services.iter().all(|line| line.info.patterns.binary_search(it).is_err()));
+        absent.sort();
+        absent.dedup();
         if agent.service.is_closed() {
             return Err(grapevine_cluster::Error::Stopped.into());
         }
-        Ok(Reply::Services { services })
+        Ok(Reply::Services { services, absent })
+    }
+}
+
+impl Query for Retire {
+    fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
+        Ok(Reply::Retired { known: agent.service.retire(self.pattern)? })
     }
 }
 

@@ -71,13 +71,16 @@ pub struct Offers {
     writer: Writer,
     /// `None` until the client serves its first pattern.
     inbox: Option<Arc<Inbox>>,
+    /// Stands for the client if it withdraws what its other connections have served, so that a
+    /// disconnection can make that part of a stop.
+    stand_in: Option<Inbox>,
     worker: u64,
 }
 
 impl Offers {
     pub fn new(agent: &Arc<Agent>, writer: &Writer) -> Offers {
         let worker = NEXT_WORKER.fetch_add(1, Ordering::Relaxed);
-        Offers { agent: agent.clone(), writer: writer.clone(), inbox: None, worker }
+        Offers { agent: agent.clone(), writer: writer.clone(), inbox: None, stand_in: None, worker }
     }
 
     /// The worker that this connection belongs to.
@@ -176,8 +179,10 @@ impl Offers {
 
     /// Stops sending calls to the client. It can still answer the calls it has received, and if it
     /// withdraws all of its patterns, it can still call them itself.
-    pub fn withdraw(&self, Withdraw { pattern, linger_ms, timeout_ms }: Withdraw) -> Outcome {
+    pub fn withdraw(&mut self, Withdraw { pattern, linger_ms, timeout_ms }: Withdraw) -> Outcome {
         let Some(inbox) = self.inbox.clone() else {
+            let new = || self.agent.service.worker_inbox(1, self.worker);
+            self.stand_in.get_or_insert_with(new).withdraw(pattern.as_ref(), Duration::ZERO);
             return Outcome::Reply(Reply::Withdrawn { waiting: 0 });
         };
         inbox.withdraw(pattern.as_ref(), Duration::from_millis(linger_ms));
@@ -208,6 +213,7 @@ impl Offers {
         if let Some(inbox) = self.inbox.take() {
             inbox.close();
         }
+        self.stand_in = None;
     }
 }
 

@@ -1,5 +1,6 @@
 //! Services: lists, calls, and the commands and workers that answer calls.
 
+mod absences;
 mod calls;
 mod commands;
 mod ends;

@@ -1,0 +1,103 @@
+//! Why a local action has no handler, and for how long it keeps less specific actions from standing
+//! in for it. `client/absences.rs` has the same for the actions of other members.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use log::Level;
+
+use crate::actions::queue::Queue;
+use crate::logging::log_limited;
+use crate::pattern::{self, Pattern};
+
+/// A withdrawal is part of a stop if the stop follows within this time, because applications tend
+/// to release their offers just before their node.
+const WITHDRAWAL_DELAY: Duration = Duration::from_millis(250);
+
+#[derive(Clone)]
+pub(crate) struct Absence {
+    pub(crate) until: Instant,
+    cause: Cause,
+}
+
+#[derive(Clone)]
+enum Cause {
+    /// The last worker has stopped, or the service is stopping.
+    Stop,
+    /// The application has withdrawn the action, from this inbox if it had one.
+    Withdrawal { inbox: Weak<Queue>, awaits_answers: bool },
+}
+
+/// Why a pattern is no longer absent, although nobody offers it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Withdrawn,
+    TimedOut,
+    /// Its provider still runs, but no longer expects it back.
+    GivenUp,
+    Forgotten,
+    Retired,
+    Evicted,
+}
+
+impl Absence {
+    pub(crate) fn after_stop(until: Instant) -> Absence {
+        Absence { until, cause: Cause::Stop }
+    }
+
+    /// Returns the brief absence that follows a withdrawal, or lasts for `linger` if that is longer.
+    pub(crate) fn after_withdrawal(inbox: Weak<Queue>, linger: Duration, now: Instant) -> Absence {
+        let cause = Cause::Withdrawal { inbox, awaits_answers: false };
+        Absence { until: now + linger.max(WITHDRAWAL_DELAY), cause }
+    }
+
+    /// Like `after_withdrawal`, but the delay begins once the inbox has answered its calls.
+    pub(crate) fn after_draining(queue: &Arc<Queue>, now: Instant) -> Absence {
+        let cause =
+            Cause::Withdrawal { inbox: Arc::downgrade(queue), awaits_answers: queue.len() > 0 };
+        Absence { until: now + WITHDRAWAL_DELAY, cause }
+    }
+
+    pub(crate) fn is_withdrawal_by(&self, queue: &Arc<Queue>) -> bool {
+        matches!(&self.cause, Cause::Withdrawal { inbox, .. } if inbox.as_ptr() == Arc::as_ptr(queue))
+    }
+
+    pub(crate) fn is_withdrawal(&self) -> bool {
+        matches!(self.cause, Cause::Withdrawal { .. })
+    }
+
+    /// Returns whether the time is up, and extends it for an inbox that is still answering calls.
+    pub(crate) fn has_ended(&mut self, now: Instant) -> bool {
+        if now >= self.until
+            && let Cause::Withdrawal { inbox, awaits_answers } = &mut self.cause
+            && *awaits_answers
+        {
+            *awaits_answers = inbox.upgrade().is_some_and(|queue| queue.len() > 0);
+            self.until = now + WITHDRAWAL_DELAY;
+        }
+        now >= self.until
+    }
+}
+
+impl Ending {
+    /// Warns that calls for these patterns may reach other actions from now on.
+    pub(crate) fn log(self, patterns: &[Pattern]) {
+        let reason = match self {
+            Ending::Withdrawn => return,
+            Ending::TimedOut => "no provider came back in time",
+            Ending::GivenUp => "the last provider no longer expects to offer them",
+            Ending::Forgotten => "the last provider has been forgotten",
+            Ending::Retired => "they were retired",
+            Ending::Evicted => "too many patterns are absent",
+        };
+        if let Some(first) = patterns.first() {
+            log_limited!(
+                Level::Warn,
+                (first, reason),
+                "the patterns {} are no longer absent, because {reason}; their calls now go to \
+                 less specific actions, if there are any",
+                pattern::listed(patterns)
+            );
+        }
+    }
+}
