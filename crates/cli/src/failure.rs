@@ -8,6 +8,10 @@ use grapevine_cluster::support::is_in_use;
 
 use crate::logging::note;
 
+/// The failure of a stop that has cut work short.
+pub const DROPPED_WORK: &str = "the agent has stopped without finishing all calls and messages; its \
+                                log has the details, and --leave-timeout gives them more time";
+
 /// A fatal error, printed as a single line on standard error.
 #[derive(Debug)]
 pub enum Failure {

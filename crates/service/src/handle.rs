@@ -9,9 +9,9 @@ use grapevine_cluster::{Error, Node, Subscription};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::actions::Action;
 use crate::actions::absence::Absence;
 use crate::actions::group::Group;
+use crate::actions::{Action, PendingCall};
 use crate::call::{self, Call, CallOptions, Search};
 use crate::client::advertisement::PATTERNS;
 use crate::client::events::{ServiceEvent, ServiceInfo};
@@ -199,9 +199,22 @@ impl Service {
         R: Serialize,
         F: Fn(M) -> Result<R, Failure> + Send + Sync + 'static,
     {
+        self.add_gated(pattern, |_| Ok(()), move |(), message| handler(message))
+    }
+
+    /// Like [`Service::add`], for a handler that needs a permit to start. A one-way message is only
+    /// accepted once `gate` has returned one. Not public API.
+    #[doc(hidden)]
+    pub fn add_gated<P, M: DeserializeOwned, R: Serialize>(
+        &self,
+        pattern: impl IntoPattern,
+        gate: impl Fn(&PendingCall<'_>) -> Result<P, Failure> + Send + Sync + 'static,
+        handler: impl Fn(P, M) -> Result<R, Failure> + Send + Sync + 'static,
+    ) -> Result<(), Error> {
         let pattern = pattern.into_pattern()?;
         let runtime = self.runtime();
-        let action = Action::with_handler(handler, &runtime.pools, &runtime.config);
+        let Runtime { work, pools, config, .. } = &**runtime;
+        let action = Action::with_handler(gate, handler, work.clone(), pools, config);
         let publishing = detach_inboxes(runtime, &pattern);
         self.add_action(pattern, action, publishing)
     }

@@ -82,6 +82,8 @@ mod builder;
 mod inbox;
 mod metrics;
 
+#[doc(hidden)]
+pub use actions::PendingCall;
 pub use actions::queue::IncomingCall;
 pub use builder::{ServiceBuilder, port_above};
 pub use call::{Answer, Call, CallOptions};

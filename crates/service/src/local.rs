@@ -71,7 +71,13 @@ impl LocalCall<'_> {
             Origin::Remote { .. } => Waiter::Collector,
             Origin::Application | Origin::Handler => Waiter::Caller,
         };
+        let mut need = metadata.need;
         if self.mode.is_tell() {
+            // Until a message is accepted, its sender learns of a refusal, so it needn't hold up a
+            // stop unless a handler depends on it.
+            if self.mode.is_for_all() && !matches!(self.origin, Origin::Handler) {
+                need = Need::None;
+            }
             // Once a message has left the pool's queue, nobody is waiting for it.
             metadata.need = Need::Certain;
         }
@@ -89,6 +95,7 @@ impl LocalCall<'_> {
             target,
             message: self.message.clone(),
             mode: self.mode,
+            need,
             deadline: self.deadline,
             origin: self.origin.clone(),
             caller: self.caller,
@@ -188,6 +195,8 @@ struct Job {
     message: Arc<str>,
     context: Context,
     mode: Mode,
+    /// See [`Delivery::need`].
+    need: Need,
     deadline: Instant,
     origin: Origin,
     caller: Option<u64>,
@@ -240,6 +249,7 @@ impl Job {
             context: &self.context,
             caller: self.caller,
             accept_by: self.deadline,
+            need: self.need,
             on_accepted,
         })
     }

@@ -35,7 +35,7 @@ use crate::agent::state::ledger::Ledger;
 use crate::agent::state::own_keys::Awaited;
 use crate::args::AgentArgs;
 use crate::events::Events;
-use crate::failure::Failure;
+use crate::failure::{DROPPED_WORK, Failure};
 use crate::lines::has_hung_up;
 use crate::logging;
 use crate::place;
@@ -371,11 +371,13 @@ fn leave(agent: &Agent, end: &End, control: Option<Socket>) -> Result<(), Failur
     // If a client has made the node leave, its last save may still be in progress.
     agent.node.stop();
     match left {
-        Ok(()) | Err(Error::Stopped) => Ok(()),
-        Err(error @ Error::LeaveUnconfirmed { .. }) => {
-            log::warn!("{error}: --leave-timeout");
-            Ok(())
-        }
-        Err(error) => Err(Failure::failed(error)),
+        Ok(()) | Err(Error::Stopped) => {}
+        Err(error @ Error::LeaveUnconfirmed { .. }) => log::warn!("{error}: --leave-timeout"),
+        Err(error) => return Err(Failure::failed(error)),
     }
+    // A client that has asked for the leave gets the failure, or a supervisor would undo the leave.
+    if agent.has_dropped_work() && !matches!(end, End::Stopped) {
+        return Err(Failure::failed(DROPPED_WORK));
+    }
+    Ok(())
 }

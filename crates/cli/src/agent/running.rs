@@ -45,6 +45,8 @@ pub struct Agent {
     pub call_timeout: Duration,
     /// Set once a request has found that the node has joined.
     joined: AtomicBool,
+    /// Whether the stop has dropped calls or messages.
+    has_dropped_work: AtomicBool,
     pub end: Sender<End>,
     writing: Writing,
     /// The connections whose clients will carry on with the next agent.
@@ -132,6 +134,7 @@ impl Agent {
             leave_patience: setup.leave_patience,
             call_timeout: settings.service.timeout,
             joined: AtomicBool::new(false),
+            has_dropped_work: AtomicBool::new(false),
             end: setup.end,
             writing: Writing::new(),
             resuming: parking_lot::Mutex::default(),
@@ -224,10 +227,20 @@ impl Agent {
 
     /// Begins to leave, and waits up to `timeout` for calls in progress.
     pub fn drain(&self, timeout: Duration) {
+        let dropped_messages = || self.service.stats().refused.get("message_dropped").copied();
+        let before = dropped_messages();
         self.node.begin_leaving();
-        if self.node.ensure_running().is_ok() && !self.service.drain(timeout) {
+        let is_cut_short = self.node.ensure_running().is_ok() && !self.service.drain(timeout);
+        if is_cut_short || dropped_messages() != before {
+            self.has_dropped_work.store(true, Ordering::SeqCst);
+        }
+        if is_cut_short {
             self.kill_commands();
         }
+    }
+
+    pub fn has_dropped_work(&self) -> bool {
+        self.has_dropped_work.load(Ordering::SeqCst)
     }
 
     /// Reads the key file and the configuration file again.

@@ -491,7 +491,11 @@ impl Session {
         self.reply_later("leave", id, share, |agent| {
             log::info!("leaving on request");
             agent.leave()?;
-            Ok(Reply::Done {})
+            Ok(if agent.has_dropped_work() {
+                Reply::Left { dropped: true }
+            } else {
+                Reply::Done {}
+            })
         })
     }
 

@@ -22,7 +22,7 @@ use serde_json::{Map, Value};
 
 use crate::args::{self, ClientArgs, Command, GetArgs, WatchArgs};
 use crate::client::{Client, refused};
-use crate::failure::Failure;
+use crate::failure::{DROPPED_WORK, Failure};
 use crate::logging::note;
 use crate::plain::{printable, printable_json};
 use crate::table::{self, Cell};
@@ -257,7 +257,10 @@ fn leave(args: &ClientArgs) -> Result<(), Failure> {
     client.remove_timeout()?;
     let reply = client.exchange("leave", &[]);
     client.wait_for_end()?;
-    print(args, reply?, refused, nothing)
+    let reply = reply?;
+    let has_dropped_work = reply.contains_key("dropped");
+    print(args, reply, refused, nothing)?;
+    if has_dropped_work { Err(Failure::failed(DROPPED_WORK)) } else { Ok(()) }
 }
 
 fn version(reply: &Map<String, Value>) -> Vec<String> {

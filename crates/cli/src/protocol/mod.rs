@@ -150,6 +150,10 @@ pub enum Reply {
         #[serde(skip_serializing_if = "Vec::is_empty")]
         absent: Vec<grapevine_service::Pattern>,
     },
+    /// The agent has left, but has dropped calls or messages.
+    Left {
+        dropped: bool,
+    },
     /// Whether the pattern was offered or absent.
     Retired {
         known: bool,

@@ -28,6 +28,7 @@ use crate::seneca::Outcome;
 use crate::seneca::json::parsed_bytes;
 use crate::sync::{AtomicBool, Ordering};
 use crate::threads;
+use crate::work::{Need, Work};
 
 /// The handler or inboxes for one pattern, along with the threads that serve its calls.
 pub(crate) struct Action {
@@ -82,13 +83,35 @@ pub(crate) struct Delivery<'a> {
     pub(crate) caller: Option<u64>,
     /// The sender's deadline. For a one-way message, it is earlier than the context's deadline.
     pub(crate) accept_by: Instant,
+    /// Whether the call has to run here, as long as it hasn't been accepted.
+    pub(crate) need: Need,
     /// Called when the handler starts, or when the call has entered an inbox.
     pub(crate) on_accepted: &'a mut dyn FnMut(),
 }
 
+/// A call that is waiting at a [gate](crate::Service::add_gated). Not public API.
+#[doc(hidden)]
+pub struct PendingCall<'a> {
+    pub context: &'a Context,
+    /// When its sender gives up.
+    pub deadline: Instant,
+    need: Need,
+    work: &'a Work,
+}
+
+impl PendingCall<'_> {
+    /// Whether the service is stopping, and the call should be refused as not run.
+    pub fn should_fail_over(&self) -> bool {
+        self.need < self.work.required_need()
+    }
+}
+
 impl Action {
-    pub(crate) fn with_handler<M, R>(
-        handler: impl Fn(M) -> Result<R, Failure> + Send + Sync + 'static,
+    /// Creates an action whose calls pass `gate` before they count as accepted.
+    pub(crate) fn with_handler<P, M, R>(
+        gate: impl Fn(&PendingCall<'_>) -> Result<P, Failure> + Send + Sync + 'static,
+        handler: impl Fn(P, M) -> Result<R, Failure> + Send + Sync + 'static,
+        work: Arc<Work>,
         pools: &Pools,
         config: &ServiceConfig,
     ) -> Arc<Action>
@@ -99,8 +122,11 @@ impl Action {
         let handler = move |delivery: Delivery<'_>| {
             let message = serde_json::from_str(delivery.message)
                 .map_err(|error| ActError::invalid_message(json::problem(&error)))?;
+            let Delivery { context, accept_by: deadline, need, .. } = delivery;
+            let pending = PendingCall { context, deadline, need, work: &work };
+            let permit = gate(&pending).map_err(Failure::into_error)?;
             (delivery.on_accepted)();
-            encode(&handler(message).map_err(Failure::into_error)?)
+            encode(&handler(permit, message).map_err(Failure::into_error)?)
         };
         Action::new(Kind::Handler(Box::new(handler)), parsed_bytes::<M>, pools, config)
     }

@@ -509,6 +509,7 @@ impl Job {
             let pattern = target.pattern.clone();
             return target.run(Delivery {
                 caller: None,
+                need: metadata.need,
                 message: &self.message,
                 context: &Context::new(
                     self.message.clone(),

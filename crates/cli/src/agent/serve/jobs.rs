@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine_service::Context;
+use grapevine_service::PendingCall;
 use parking_lot::{Condvar, Mutex};
 
 /// The maximum number of commands per pattern, including commands that are waiting for their own
@@ -60,13 +60,13 @@ impl Jobs {
 
     /// Waits until another command may run. Returns `None` if that takes longer than `patience`, or
     /// if the call should fail over.
-    pub fn take(self: &Arc<Jobs>, patience: Duration, call: &Context) -> Option<Job> {
+    pub fn take(self: &Arc<Jobs>, patience: Duration, call: &PendingCall<'_>) -> Option<Job> {
         let deadline = Instant::now() + patience;
         let mut counts = self.counts.lock();
-        counts.waiting.push_back(call.id());
+        counts.waiting.push_back(call.context.id());
         let has_turn = loop {
             let has_room = counts.busy < self.limit && counts.all < MAX_PROCESSES;
-            if has_room && counts.waiting.front() == Some(&call.id()) {
+            if has_room && counts.waiting.front() == Some(&call.context.id()) {
                 break true;
             }
             if Instant::now() >= deadline || call.should_fail_over() {
@@ -74,7 +74,7 @@ impl Jobs {
             }
             self.freed.wait_until(&mut counts, deadline.min(Instant::now() + CHECK_PERIOD));
         };
-        counts.waiting.retain(|id| *id != call.id());
+        counts.waiting.retain(|id| *id != call.context.id());
         self.freed.notify_all();
         if !has_turn {
             return None;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use grapevine_cluster::Error;
 use grapevine_service::log_limited;
 use grapevine_service::logging::SLOW;
-use grapevine_service::{self as service, Context, Pattern, Service};
+use grapevine_service::{self as service, Context, Pattern, PendingCall, Service};
 use log::Level;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -78,9 +78,11 @@ impl Commands {
             // Each pattern has its own jobs, so that a hanging command doesn't block other
             // patterns.
             let jobs = Jobs::new(self.jobs);
-            service.add(pattern, move |message: Box<RawValue>| {
-                runner.answer(&jobs, &command, &message)
-            })?;
+            service.add_gated(
+                pattern,
+                move |call| wait_for_job(&jobs, call),
+                move |job, message: Box<RawValue>| runner.answer(&job, &command, &message),
+            )?;
         }
         Ok(())
     }
@@ -125,65 +127,17 @@ impl Runner {
     /// Runs a command for a call. The result is what the command printed.
     fn answer(
         &self,
-        jobs: &Arc<Jobs>,
+        job: &Job,
         command: &str,
         message: &RawValue,
     ) -> Result<Box<RawValue>, service::Failure> {
         let context = Context::current()
             .ok_or_else(|| service::Failure::new("act_execute", "there is no call"))?;
-        let job = self.wait_for_job(jobs, &context)?;
         let running = Running { context: context.clone(), job: job.handle() };
         self.running.lock().insert(context.id(), running);
         let result = self.run(context.pattern(), command, message, context.id());
         self.running.lock().remove(&context.id());
         result
-    }
-
-    /// Spends up to half of the call's remaining time waiting for a job, which leaves the other
-    /// half for the command or for another provider.
-    fn wait_for_job(&self, jobs: &Arc<Jobs>, context: &Context) -> Result<Job, service::Failure> {
-        let left = context.time_left();
-        let (patience, share) = if context.is_one_way() {
-            (patience_of_message(left, self.limit), "most")
-        } else {
-            (left / 2, "half")
-        };
-        let begun = Instant::now();
-        let job = jobs.take(patience, context);
-        let waited = begun.elapsed();
-        if waited >= (patience / 4).min(SLOW) {
-            let pattern = context.pattern();
-            log_limited!(
-                Level::Debug,
-                pattern,
-                "a call for {pattern} waited {waited:.1?} for one of {} --serve-jobs, which counts \
-                 as its handler's time",
-                jobs.limit()
-            );
-        }
-        if context.should_fail_over() {
-            let text = "the agent is stopping, so the command was not run";
-            return Err(service::Failure::new("withdrawn", text).not_run());
-        }
-        let Some(job) = job else {
-            let text = format!(
-                "{} commands are already running, and none finished within {patience:.0?} ({share} \
-                 of the call's remaining time)",
-                jobs.limit()
-            );
-            let pattern = context.pattern();
-            log_limited!(
-                Level::Warn,
-                pattern,
-                "refusing a call for {pattern} at the limit of --serve-jobs: {text}"
-            );
-            return Err(service::Failure::new("overloaded", text).not_run());
-        };
-        if context.time_left().is_zero() {
-            let text = "the call timed out before a command could be run";
-            return Err(service::Failure::new("action_timeout", text).not_run());
-        }
-        Ok(job)
     }
 
     fn run(
@@ -274,27 +228,53 @@ impl Runner {
     }
 }
 
+/// Spends up to half of the call's remaining time waiting for a job, which leaves the other
+/// half for the command or for another provider.
+fn wait_for_job(jobs: &Arc<Jobs>, call: &PendingCall<'_>) -> Result<Job, service::Failure> {
+    let context = call.context;
+    let begun = Instant::now();
+    let patience = call.deadline.saturating_duration_since(begun) / 2;
+    let job = jobs.take(patience, call);
+    let waited = begun.elapsed();
+    if waited >= (patience / 4).min(SLOW) {
+        let pattern = context.pattern();
+        log_limited!(
+            Level::Debug,
+            pattern,
+            "a call for {pattern} waited {waited:.1?} for one of {} --serve-jobs, which counts \
+                 as its handler's time",
+            jobs.limit()
+        );
+    }
+    if call.should_fail_over() {
+        let text = "the agent is stopping, so the command was not run";
+        return Err(service::Failure::new("withdrawn", text).not_run());
+    }
+    let Some(job) = job else {
+        let text = format!(
+            "{} commands are already running, and none finished within {patience:.0?} (half of \
+                 the call's remaining time)",
+            jobs.limit()
+        );
+        let pattern = context.pattern();
+        let kind = if context.is_one_way() { "message" } else { "call" };
+        log_limited!(
+            Level::Warn,
+            pattern,
+            "refusing a {kind} for {pattern} at the limit of --serve-jobs: {text}"
+        );
+        return Err(service::Failure::new("overloaded", text).not_run());
+    };
+    if Instant::now() >= call.deadline {
+        let text = "the call timed out before a command could be run";
+        return Err(service::Failure::new("action_timeout", text).not_run());
+    }
+    Ok(job)
+}
+
 fn details(status: ExitStatus) -> serde_json::Value {
     match status.signal() {
         Some(signal) => json!({"signal": signal}),
         None => json!({"status": status.code()}),
-    }
-}
-
-/// How long a one-way message waits for a job. It can't fail over, so it only keeps the time that
-/// its command may take, because the command's own calls inherit the deadline.
-fn patience_of_message(left: Duration, command_limit: Duration) -> Duration {
-    left - command_limit.min(left / 2)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn message_waits_for_as_long_as_its_command_could_still_finish() {
-        let secs = Duration::from_secs;
-        assert_eq!(patience_of_message(secs(600), secs(10)), secs(590));
-        assert_eq!(patience_of_message(secs(600), secs(3_600)), secs(300));
     }
 }

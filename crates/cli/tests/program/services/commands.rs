@@ -372,6 +372,50 @@ fn slow_commands_are_killed_at_the_end() {
     }
 }
 
+#[test]
+fn message_is_only_accepted_once_its_command_can_start() {
+    let folder = TempDir::new().unwrap();
+    let (ran, gate) = (folder.path().join("ran"), folder.path().join("gate"));
+    let command = format!(
+        "cmd:job=while [ ! -e {} ]; do sleep 0.02; done; cat >> {}",
+        quoted(&gate),
+        quoted(&ran)
+    );
+    let server = serving(&[&command], &["--serve-jobs", "2", "--serve-timeout", "1m"]);
+    let caller = calling(&server, &["cmd:job"]);
+    let tell = |timeout| json!({"do": "tell_all", "message": "cmd:job", "timeout_ms": timeout});
+    for agent in [&server, &caller] {
+        assert_eq!(agent.connect().done(tell(60_000))["sent"], 1);
+    }
+    for agent in [&server, &caller] {
+        agent.connect().refused("overloaded", tell(2_000));
+    }
+    // A stop refuses the messages that are still waiting.
+    let mut waiting = caller.connect();
+    let requests =
+        || server.connect().done(json!({"do": "stats"}))["stats"]["service"]["requests"].take();
+    let before = requests();
+    waiting.send(tell(600_000).to_string() + "\n");
+    until("it has arrived", || requests() != before);
+    server.process.signal(rustix::process::Signal::TERM);
+    assert_eq!(waiting.reply()["error"]["not_run"], true);
+    std::fs::write(gate, "").unwrap();
+    assert_eq!(server.process.end().status, Some(0));
+    assert_eq!(crate::harness::lines(&ran).len(), 2);
+}
+
+#[test]
+fn stop_that_drops_work_is_a_failure() {
+    for is_signaled in [true, false] {
+        let options = ["--serve-timeout", "1m", "--leave-timeout", "200ms"];
+        let server = serving(&["cmd:job=sleep 30"], &options);
+        assert_eq!(server.run(&["tell-all", "cmd:job"]).done(), "1\n");
+        let ended = if is_signaled { server.terminate() } else { server.run(&["leave"]) };
+        assert_eq!(ended.status, Some(1), "{ended:?}");
+        assert!(ended.err.contains("without finishing all calls and messages"), "{ended:?}");
+    }
+}
+
 /// After a crash, the remaining agent answers all calls.
 #[test]
 fn agents_with_the_same_pattern_share_the_calls() {
