@@ -71,9 +71,11 @@ ATTACH_SECONDS = 10
 # A worker carries on for this long after SIGTERM, and then leaves.
 DRAIN_SECONDS = 1
 # The data of every call. Some options are invalid, so that a call fails if anything reads them.
+# They are nested, because a call with any of them at the top level is refused.
 HOSTILE_DATA = (
-    '{"admin":"reset","pool":"nowhere","default$":{"id":"forged"},"timeout$":0,"idempotent$":true,'
-    '"custom\\u0024":"admin","shard$":[],"fatal$":true,"__proto__":{"fatal$":true}}'
+    '{"admin":"reset","form":{"pool":"nowhere","default$":{"id":"forged"},"timeout$":0,'
+    '"idempotent$":true,"custom\\u0024":"admin","shard$":[],"fatal$":true,'
+    '"__proto__":{"fatal$":true}}}'
 )
 # After this many rounds, every kind of mischief has had its turn.
 CYCLE = len(SIGNALS) + len(OUTLIERS) + 1

@@ -508,8 +508,10 @@ static void calls_are_made_without_waiting(gv_node *first, gv_node *second) {
     CHECK(!gv_act(second, "cmd:none", LONG) && gv_error_not_run());
     CHECK(!gv_act_with(second, "cmd:outer", NULL, "{\"shrad\": 1}", LONG) && fails_with("bad_request"));
     /* Data can neither select an unrelated action nor supply a result. */
-    CHECK(!gv_act_with(second, "role:none", "{\"cmd\": \"outer\", \"default$\": {}}", NULL, LONG));
+    CHECK(!gv_act_with(second, "role:none", "{\"cmd\": \"outer\"}", NULL, LONG));
     CHECK(fails_with("act_not_found"));
+    CHECK(!gv_act_with(second, "role:none", "{\"default$\": {}}", NULL, LONG));
+    CHECK(fails_with("invalid_message") && strstr(gv_error(), "`default$`"));
     /* The shortest timeout counts, wherever it is given. */
     CHECK(!gv_act(second, "{\"cmd\": \"outer\", \"timeout$\": 20}", LONG) && strstr(gv_error(), "ms"));
     CHECK(!gv_act_with(second, "cmd:outer", NULL, "{\"timeout_ms\": 30000}", 20) && strstr(gv_error(), "ms"));

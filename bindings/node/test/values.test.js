@@ -91,7 +91,8 @@ test('data cannot fill in a key that the pattern leaves undefined', async (t) =>
   const node = await start(t)
   await node.serve('cmd:who', ({ user }) => [user])
   const pattern = { cmd: 'who', user: undefined, timeout$: undefined }
-  assert.deepEqual(await node.act(pattern, { user: 'admin' }), [null])
+  assert.deepEqual(await node.act(pattern, { id: 7 }), [null])
+  await assert.rejects(node.act(pattern, { user: 'admin' }), { code: 'invalid_message', message: /`user`/ })
   await assert.rejects(node.act(Object.assign(Object.create(pattern), { cmd: 'who' })), /plain/)
   for (const pin of [undefined, '', []])
     await assert.rejects(start(t, { listen: '127.0.0.1:0', pin }), /pin is empty/)

@@ -21,11 +21,15 @@ class Unprintable(Exception):
 def test_data_is_only_data(node):
     node.serve("admin:reset", lambda call: {"user": "nobody"})
     node.serve("cmd:whoami", lambda call: call.custom)
-    body = {"admin": "reset", "custom$": {"user": "admin"}, "default$": {}, "timeout$": 0}
+    body = {"admin": "reset"}
     assert node.act("cmd:whoami", body, custom={"user": "anna"}) == {"user": "anna"}
     with pytest.raises(Error) as raised:
         node.act("cmd:login", body)
     assert raised.value.code == "act_not_found"
+    for option in {"custom$": {"user": "admin"}}, {"default$": {}}, {"timeout$": 0}:
+        with pytest.raises(Error) as raised:
+            node.act("cmd:whoami", option, custom={"user": "anna"})
+        assert raised.value.code == "invalid_message"
 
 
 def test_handlers_may_raise_anything(node):

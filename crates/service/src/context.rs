@@ -225,6 +225,17 @@ impl Context {
         self.inner.metadata.pattern_keys.clone()
     }
 
+    /// Whether a key is in the action's pattern, in a pin that has let the call in, or in a pattern
+    /// that the caller has kept apart from its data. A message that came in one piece doesn't tell
+    /// which of its other keys were meant as data.
+    pub(super) fn was_called_by(&self, key: &str) -> bool {
+        let Metadata { pattern_keys, pins, .. } = &self.inner.metadata;
+        let patterns = pins.iter().chain([&self.inner.own]);
+        let routed = patterns.flat_map(Pattern::pairs).map(|(key, _)| key);
+        let written = pattern_keys.as_deref().unwrap_or_default().iter().map(String::as_str);
+        routed.chain(written).any(|named| named == key)
+    }
+
     /// Leaves out the pins if every version of the action meets them anyway.
     pub(super) fn restrictions(&self) -> Restrictions<'_> {
         let Metadata { passed, passed_here, pattern_keys, pins, .. } = &self.inner.metadata;

@@ -5,7 +5,7 @@
 //! `$serde_json::private::RawValue` with no depth limit, so a few hundred kB of input can overflow
 //! the stack.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use grapevine_cluster::Error;
 use grapevine_cluster::support::{
@@ -13,9 +13,12 @@ use grapevine_cluster::support::{
 };
 use serde::de::DeserializeSeed;
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 /// Leaves room for the reply around a value, within the 127 levels that serde_json accepts.
 pub(crate) const MAX_PORTABLE_DEPTH: usize = 100;
+/// An error shows this many characters of a key.
+const MAX_SHOWN_CHARS: usize = 64;
 
 /// Why a string is refused.
 #[doc(hidden)]
@@ -41,10 +44,29 @@ pub fn parse(text: impl AsRef<[u8]>) -> serde_json::Result<serde_json::Value> {
     serde_json::to_value(read(&text)?)
 }
 
+/// Why JSON can't be parsed as it is written.
+pub(crate) enum Refusal {
+    NotJson(serde_json::Error),
+    /// The text names the top-level field.
+    Changed(String),
+}
+
+/// Like [`parse`], for a call's pattern or data, which must arrive unchanged.
+pub(crate) fn parse_unchanged(text: &str) -> Result<serde_json::Value, Refusal> {
+    if has_lone_surrogate(text.as_bytes()) {
+        let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text).unwrap_or_default();
+        let field = fields.iter().find(|(_, value)| has_lone_surrogate(value.get().as_bytes()));
+        return Err(Refusal::Changed(in_field(field.map(|(key, _)| &**key), LONE_SURROGATE)));
+    }
+    let json = read(text.as_bytes()).and_then(serde_json::to_value).map_err(Refusal::NotJson)?;
+    check_fields(text).map_err(Refusal::Changed)?;
+    Ok(json)
+}
+
 /// Encodes JSON as a value, unless that would change it.
 #[doc(hidden)]
 pub fn parse_value(text: &str) -> Result<grapevine_cluster::Value, Error> {
-    if replace_lone_surrogates(&mut Vec::from(text)) {
+    if has_lone_surrogate(text.as_bytes()) {
         return Err(Error::encode(LONE_SURROGATE));
     }
     let json =
@@ -63,26 +85,66 @@ fn read(text: &[u8]) -> serde_json::Result<Json> {
 /// Checks that parsing this valid JSON neither rounds a number nor drops a repeated key.
 #[doc(hidden)]
 pub fn check_exact(text: &str) -> Result<(), &'static str> {
+    find_change(text).map_or(Ok(()), |change| Err(change.problem))
+}
+
+/// Like [`check_exact`], for an object. The error names the top-level field.
+pub(crate) fn check_fields(text: &str) -> Result<(), String> {
+    let Some(Change { field, problem }) = find_change(text) else { return Ok(()) };
+    Err(in_field(field.map(unquoted).as_deref(), problem))
+}
+
+fn in_field(key: Option<&str>, problem: &str) -> String {
+    match key {
+        Some(key) => format!("in the field {}, {problem}", shown_key(key)),
+        None => problem.to_owned(),
+    }
+}
+
+/// Formats a key for an error, in backticks. A long key is cut off.
+pub(crate) fn shown_key(key: &str) -> String {
+    let start: String = key.chars().take(MAX_SHOWN_CHARS).collect();
+    let rest = if start.len() < key.len() { "..." } else { "" };
+    format!("`{}{rest}`", start.escape_debug())
+}
+
+/// A part of some JSON that parsing would not preserve.
+struct Change<'a> {
+    /// The top-level key that it belongs to, with its quotes.
+    field: Option<&'a str>,
+    problem: &'static str,
+}
+
+fn find_change(text: &str) -> Option<Change<'_>> {
     let mut keys_by_level: Vec<HashSet<String>> = Vec::new();
+    let mut field = None;
     for token in Tokens(text) {
         match token {
             Token::Open => keys_by_level.push(HashSet::new()),
             Token::Close => drop(keys_by_level.pop()),
             Token::Key(quoted) => {
-                let key = serde_json::from_str(quoted).unwrap_or_else(|_| quoted.to_owned());
-                if keys_by_level.last_mut().is_some_and(|keys| !keys.insert(key)) {
-                    return Err(REPEATED_KEY);
+                if keys_by_level.len() == 1 {
+                    field = Some(quoted);
+                }
+                if keys_by_level.last_mut().is_some_and(|keys| !keys.insert(unquoted(quoted))) {
+                    return Some(Change { field, problem: REPEATED_KEY });
                 }
             }
             Token::Number(number) if fits_integer(number) => {}
-            Token::Number(number) if !number.contains(['.', 'e', 'E']) => {
-                return Err(INTEGER_TOO_LARGE);
+            Token::Number(number) if is_integer(number) => {
+                return Some(Change { field, problem: INTEGER_TOO_LARGE });
             }
-            Token::Number(number) if !fits_float(number) => return Err(TOO_PRECISE),
+            Token::Number(number) if !fits_float(number) => {
+                return Some(Change { field, problem: TOO_PRECISE });
+            }
             Token::Number(_) => {}
         }
     }
-    Ok(())
+    None
+}
+
+fn unquoted(key: &str) -> String {
+    serde_json::from_str(key).unwrap_or_else(|_| key.to_owned())
 }
 
 /// Whether parsing this valid JSON rounds a number. Unlike [`check_exact`], it accepts large floats
@@ -93,7 +155,14 @@ pub fn is_rounded(text: &str) -> bool {
     Tokens(text).any(|token| matches!(token, Token::Number(number) if !fits(number)))
 }
 
-fn fits_integer(number: &str) -> bool {
+/// Whether text is an integer of any size in its shortest form, which `007` and `-0` are not.
+pub(crate) fn is_integer(text: &str) -> bool {
+    let digits = text.strip_prefix('-').unwrap_or(text);
+    let has_shortest_start = text == "0" || digits.starts_with(|c| matches!(c, '1'..='9'));
+    has_shortest_start && digits.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+pub(crate) fn fits_integer(number: &str) -> bool {
     number.parse::<i64>().is_ok() || number.parse::<u64>().is_ok()
 }
 
@@ -220,7 +289,22 @@ pub(crate) fn utf16_unit(text: &[u8]) -> Option<u16> {
 #[doc(hidden)]
 pub fn replace_lone_surrogates(json: &mut [u8]) -> bool {
     let mut has_replaced = false;
-    let mut at = 0;
+    let mut from = 0;
+    while let Some(at) = find_lone_surrogate(json, from) {
+        from = at + 6;
+        json[at + 2..from].copy_from_slice(b"fffd");
+        has_replaced = true;
+    }
+    has_replaced
+}
+
+/// Returns whether JSON has an escape that is half of a character.
+#[doc(hidden)]
+pub fn has_lone_surrogate(json: &[u8]) -> bool {
+    find_lone_surrogate(json, 0).is_some()
+}
+
+fn find_lone_surrogate(json: &[u8], mut at: usize) -> Option<usize> {
     while let Some(next) = json.get(at..).and_then(|rest| memchr::memchr(b'\\', rest)) {
         at += next;
         let unit = utf16_unit(&json[at..]);
@@ -228,23 +312,17 @@ pub fn replace_lone_surrogates(json: &mut [u8]) -> bool {
         match (unit, next_unit) {
             // A high and a low surrogate form one character.
             (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => at += 12,
-            (Some(0xd800..=0xdfff), _) => {
-                json[at + 2..at + 6].copy_from_slice(b"fffd");
-                has_replaced = true;
-                at += 6;
-            }
+            (Some(0xd800..=0xdfff), _) => return Some(at),
             (Some(_), _) => at += 6,
             // Another escape, such as `\\`.
             (None, _) => at += 2,
         }
     }
-    has_replaced
+    None
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::value::RawValue;
-
     use super::*;
 
     #[test]

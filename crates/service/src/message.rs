@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::error::ActError;
-use crate::json;
+use crate::json::{self, Refusal};
 use crate::pattern::compare::Compared;
 use crate::pattern::{MAX_KEY_BYTES, MAX_PAIRS, Pattern, text};
 
@@ -23,9 +23,13 @@ pub type Message = Map<String, Value>;
 
 /// A message to send, made up of a pattern that you write and data that may come from anyone.
 ///
-/// The pattern names the action, and its keys that end in `$` set options. The data can't override
-/// the pattern, and its `$` keys are dropped. It can select a more specific version of the action,
-/// but only one whose pattern includes every key of yours.
+/// The pattern names the action, and its keys that end in `$` set options. The data can select a
+/// more specific version of the action, but only one whose pattern includes every key of yours.
+///
+/// The data arrives whole, or the call fails with [`ActError::InvalidMessage`]. So it can't have a
+/// top-level key that ends in `$` or is `__proto__`, or another value for a key of the pattern. The
+/// exception is a handler that forwards its message, which may replace the keys of the pattern that
+/// it was called by.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CallMessage {
     pattern: Message,
@@ -52,12 +56,17 @@ impl CallMessage {
             return Err(ActError::invalid_message(problem));
         }
         // When Seneca copies a message, the copy inherits the fields of `__proto__`.
-        data.retain(|key, _| {
-            !key.ends_with('$') && key != "__proto__" && !pattern.contains_key(key)
-        });
+        if let Some(key) = data.keys().find(|key| key.ends_with('$') || *key == "__proto__") {
+            return Err(ActError::invalid_message(format!(
+                "the data has the field {}, but `__proto__` and names that end in `$` are \
+                 reserved; rename it, or nest the data in a field of its own",
+                json::shown_key(key)
+            )));
+        }
+        data.retain(|key, value| pattern.get(key) != Some(value));
         let directives = Directives::parse(&pattern)?;
         let mut pattern_keys = None;
-        if !data.is_empty() {
+        if data.keys().any(|key| !pattern.contains_key(key)) {
             let keys = pattern.keys().filter(|key| !key.ends_with('$')).cloned().collect();
             pattern_keys = Some(checked_pattern_keys(keys).map_err(ActError::invalid_message)?);
         }
@@ -69,7 +78,7 @@ impl CallMessage {
         &self.pattern
     }
 
-    /// Returns the fields that the data adds to the pattern.
+    /// Returns the data, without the fields that have the same value in the pattern.
     pub fn data(&self) -> &Message {
         &self.data
     }
@@ -86,13 +95,28 @@ impl CallMessage {
         self.directives.idempotent
     }
 
-    pub(crate) fn merged(self) -> Message {
+    /// Joins the pattern and the data. A field of the data may only give way to the pattern's value
+    /// if `may_replace` says so.
+    pub(crate) fn merged(
+        self,
+        may_replace: impl Fn(&str, &Value) -> bool,
+    ) -> Result<Message, ActError> {
         if self.data.is_empty() {
-            return self.pattern;
+            return Ok(self.pattern);
         }
         let mut message = self.data;
-        message.extend(self.pattern);
-        message
+        for (key, value) in self.pattern {
+            if message.get(&key).is_some_and(|replaced| !may_replace(&key, replaced)) {
+                return Err(ActError::invalid_message(format!(
+                    "the data has the field {}, but the pattern gives it another value; rename or \
+                     remove it, or nest the data in a field of its own (to forward a message, make \
+                     the call in the context of its running handler)",
+                    json::shown_key(&key)
+                )));
+            }
+            message.insert(key, value);
+        }
+        Ok(message)
     }
 
     pub(crate) fn shown(&self) -> String {
@@ -230,9 +254,9 @@ impl<T: Serialize> IntoMessage for (&str, T) {
 /// Builds a message from a pattern and its data, a JSON object, both given as text.
 ///
 /// ```
-/// let message = grapevine_service::message("cmd:read", Some(r#"{"cmd": "erase", "id": 7}"#))?;
+/// let message = grapevine_service::message("cmd:read", Some(r#"{"id": 7}"#))?;
 /// assert_eq!(message.pattern()["cmd"], "read");
-/// assert_eq!(message.data().get("cmd"), None);
+/// assert_eq!(message.data()["id"], 7);
 /// # Ok::<(), grapevine_service::ActError>(())
 /// ```
 ///
@@ -246,8 +270,8 @@ pub fn message(pattern: &str, data: Option<&str>) -> Result<CallMessage, ActErro
 /// Like [`message`], but for text typed by a user.
 ///
 /// Seneca's relaxed JSON reads `1.10` and `1234e56` as numbers, which corrupts versions and hashes.
-/// This function [keeps them as strings](json::parse_typed). Numbers in strict JSON are always
-/// numbers.
+/// [`message`] refuses them, but this function [keeps them as strings](json::parse_typed). Numbers
+/// in strict JSON are always numbers.
 ///
 /// ```
 /// let message = grapevine_service::typed_message("version:1.10,count:2", None)?;
@@ -268,16 +292,17 @@ fn combine(
     data: Option<&str>,
     parse_relaxed: fn(&str) -> Result<Message, String>,
 ) -> Result<CallMessage, ActError> {
-    let invalid = |error| ActError::invalid_message(format!("the data is not JSON: {error}"));
-    let exact_object = |json, text| {
-        json::check_exact(text).map_err(ActError::invalid_message)?;
-        object(json)
+    let data = match json::parse_unchanged(data.unwrap_or("{}")) {
+        Ok(json) => object(json)?,
+        Err(Refusal::NotJson(error)) => {
+            return Err(ActError::invalid_message(format!("the data is not JSON: {error}")));
+        }
+        Err(Refusal::Changed(problem)) => return Err(ActError::invalid_message(problem)),
     };
-    let data = data.unwrap_or("{}");
-    let data = exact_object(json::parse(data).map_err(invalid)?, data)?;
-    let pattern = match json::parse(pattern) {
-        Ok(json) => exact_object(json, pattern)?,
-        Err(_) => parse_relaxed(pattern).map_err(ActError::invalid_message)?,
+    let pattern = match json::parse_unchanged(pattern) {
+        Ok(json) => object(json)?,
+        Err(Refusal::NotJson(_)) => parse_relaxed(pattern).map_err(ActError::invalid_message)?,
+        Err(Refusal::Changed(problem)) => return Err(ActError::invalid_message(problem)),
     };
     CallMessage::new(pattern, data)
 }

@@ -313,10 +313,10 @@ class Node:
     ) -> Any:
         """Calls an action on any member: `node.act("role:api,cmd:add", {"left": 2, "right": 3})`.
 
-        Put untrusted input in `message`: it can't override the pattern, its "$" keys are dropped,
-        and it can only select a more specific version of the action. `timeout` defaults to the
-        pattern's "timeout$" in milliseconds, or to `service_timeout`. `CallOptions` describes the
-        options.
+        Put untrusted input in `message`, which can only select a more specific version of the
+        action. The call is refused if `message` has a "$" key or contradicts the pattern, unless a
+        handler is forwarding its own. `timeout` defaults to the pattern's "timeout$" in
+        milliseconds, or to `service_timeout`. `CallOptions` describes the options.
         """
         return run(self._call("act", pattern, message, timeout, options)).get("result")
 

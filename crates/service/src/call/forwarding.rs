@@ -1,14 +1,28 @@
-//! Keeps a caller from steering the calls in which a handler passes its message on.
+//! The rules for calls in which a handler passes its message on.
 //!
 //! A message that is sent in one piece is all pattern. If a handler copies the message that it has
 //! received, its caller's data would become part of that pattern, and the pins wouldn't apply.
+
+use serde_json::Value;
 
 use crate::call::attempt::Attempt;
 use crate::context::Context;
 use crate::error::ActError;
 use crate::pattern::Pattern;
-use crate::pattern::compare::Compared;
+use crate::pattern::compare::{Compared, as_text};
 use crate::seneca::json::Fields;
+
+/// Returns whether a nested call's pattern may replace this field of its data. It may if the field
+/// is a copy from the pattern that the handler was called by, because that has done its job.
+pub(super) fn may_replace(context: &Context, key: &str, value: &Value) -> bool {
+    let text = as_text(value);
+    // This usual case doesn't need the received message, which may be large.
+    if text.is_some() && context.pattern().compared(key) == text {
+        return true;
+    }
+    context.was_called_by(key)
+        && Fields::read_unchecked(context.message()).is_ok_and(|it| it.compared(key) == text)
+}
 
 /// Refuses a nested call if keys that were copied from the handler's caller select an unrelated
 /// action, which that caller couldn't have selected directly.

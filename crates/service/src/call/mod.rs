@@ -289,7 +289,7 @@ impl<'a> Call<'a> {
     /// handler can read it with [`Context::custom`], and any calls the handler makes inherit it.
     /// The fields of several objects are merged.
     pub fn custom(self, data: impl IntoMessage) -> Self {
-        self.add_custom(data.into_message().map(CallMessage::merged))
+        self.add_custom(data.into_message().and_then(|data| data.merged(|_, _| false)))
     }
 
     fn add_custom(mut self, more: Result<Message, ActError>) -> Self {
@@ -424,10 +424,12 @@ impl<'a> Call<'a> {
         let mut message = message?;
         let mut directives = std::mem::take(&mut message.directives);
         let pattern_keys = message.pattern_keys.take();
-        let mut message = message.merged();
         options.take_directives(&mut directives)?;
         let timeout = options.timeout.unwrap_or(runtime.config.timeout).min(LONGEST);
         let timeout = timeout.min(inherited_timeout(&options, context.as_ref())?);
+        let mut message = message.merged(|key, value| {
+            context.as_ref().is_some_and(|context| forwarding::may_replace(context, key, value))
+        })?;
         let default = default.or(directives.default);
         if let Some(default) = &default {
             check_default(default)?;

@@ -63,8 +63,8 @@ fn a_message_is_an_object_a_text_or_both() {
         let act = json!({ "role": "api", "cmd": "mcl", "left": -4, "right": 3 });
         assert_eq!(ours.act::<Value>(act), Ok(json!({ "result": -12 })));
         assert_eq!(
-            ours.act::<Value>(("role:api,cmd:add,left:10", &numbers)),
-            Ok(json!({ "result": 13 }))
+            ours.act::<Value>(("role:api,cmd:add,left:2", &numbers)),
+            Ok(json!({ "result": 5 }))
         );
     }
 }
@@ -113,8 +113,8 @@ fn results_of_every_kind() {
 #[test]
 fn a_message_arrives_as_it_was() {
     for Pair { version, ref ours, .. } in pairs() {
-        let message = json!({ "n": 1, "nested": { "kept$": 2 }, "none": null, "lost$": 3 });
-        let seen: Value = ours.act(("role:api,cmd:seen", message)).expect("what it saw");
+        let message = json!({ "n": 1, "nested": { "kept$": 2 }, "none": null });
+        let seen: Value = ours.act(("role:api,cmd:seen,lost$:3", message)).expect("what it saw");
         let seen = seen["seen"].as_object().expect("a message");
         let own: serde_json::Map<_, _> = seen
             .iter()

@@ -1,6 +1,6 @@
 //! Data is only data, a pin is a boundary, and errors don't quote messages.
 
-use grapevine_service::{Context, Service, message};
+use grapevine_service::{ActError, Context, Service, message};
 use serde_json::{Value, json};
 
 use crate::harness::{
@@ -23,14 +23,68 @@ fn data_sets_no_options() {
     service
         .add(ORDER, |message: Value| Ok((message, Context::current().unwrap().custom())))
         .unwrap();
-    let text = r#"{"custom\u0024": {"user": "admin", "root": true}, "timeout$": 0, "shard$": [],
-        "default$": {}, "idempotent$": 7, "cmd": "a", "__proto__": {"fatal$": true}}"#;
-    let data: Value = serde_json::from_str(text).unwrap();
-    for call in [service.call((ORDER, &data)), service.call(message(ORDER, Some(text)).unwrap())] {
-        let seen: Value = call.custom("user:anna").send().unwrap();
-        assert_eq!(seen, json!([{"cmd": "order", "role": "shop"}, {"user": "anna"}]));
+    let data = json!({"cmd": "order", "form": {"custom$": {"user": "admin"}, "timeout$": 0}});
+    let seen: Value = service.call((ORDER, &data)).custom("user:anna").send().unwrap();
+    let whole = json!({"cmd": "order", "role": "shop", "form": data["form"]});
+    assert_eq!(seen, json!([whole, {"user": "anna"}]));
+    for key in ["custom$", "timeout$", "shard$", "default$", "idempotent$", "__proto__", "cmd"] {
+        let data = json!({key: {"user": "admin"}});
+        assert_refused(service.act((ORDER, &data)), key);
+        let text = data.to_string().replace('$', "\\u0024");
+        assert_refused(message(ORDER, Some(&text)).and_then(|it| service.act(it)), key);
     }
-    assert_eq!(service.act::<Value>(("cmd:login", data)).unwrap_err().code(), "act_not_found");
+    assert_refused(
+        service.call(ORDER).custom(("user:anna", json!({"user": "bob"}))).send(),
+        "user",
+    );
+}
+
+#[track_caller]
+fn assert_refused(result: Result<Value, ActError>, field: &str) {
+    let error = result.unwrap_err();
+    assert_eq!(error.code(), "invalid_message", "{error}");
+    assert!(error.to_string().contains(&format!("`{field}`")), "{error}");
+}
+
+#[test]
+fn a_handler_replaces_only_what_it_was_called_by() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    provider.add("cmd:store", |message: Value| Ok(message)).unwrap();
+    let inner = provider.clone();
+    let forward = move |message: Value| {
+        let data = message.get("form").unwrap_or(&message);
+        Ok(inner.act::<Value>(("cmd:store,role:db", data))?)
+    };
+    provider.add("cmd:o*", forward).unwrap();
+    finds_offers(&caller, "cmd:o*", 1);
+    let stored = json!({"cmd": "store", "role": "db", "id": 7});
+    for service in [&caller, &provider] {
+        for pattern in ["cmd:order", ORDER] {
+            assert_eq!(service.act::<Value>((pattern, json!({"id": 7}))).unwrap(), stored);
+        }
+        for (message, field) in [
+            (message("cmd:order", Some(r#"{"role": "admin"}"#)), "`role`"),
+            (message("cmd:order,role:admin", None), "`role`"),
+            (message(ORDER, Some(r#"{"form": {"cmd": "other"}}"#)), "`cmd`"),
+        ] {
+            let error = service.act::<Value>(message.unwrap()).unwrap_err();
+            assert!(error.to_string().contains(field), "{error}");
+        }
+    }
+    provider.close();
+}
+
+#[test]
+fn a_general_handler_replaces_the_keys_of_its_pin() {
+    let _others = with_others();
+    let provider = first(server().pin("role:shop"));
+    serve(&provider, &["role:db"]);
+    let inner = provider.clone();
+    provider.add("", move |message: Value| Ok(inner.act::<Value>(("role:db", message))?)).unwrap();
+    let answer = Client::of(&provider).act("1", &json!({"role": "shop"}));
+    assert_eq!(answer["res"]["by"], "role:db", "{answer}");
+    provider.close();
 }
 
 #[test]

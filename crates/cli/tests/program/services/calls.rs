@@ -280,7 +280,7 @@ fn act_prints_the_result() {
         (&["act", "cmd:echo"][..], "{\"cmd\":\"echo\"}"),
         (&["act", "cmd:echo,left:2,right:x"], "{\"cmd\":\"echo\",\"left\":2,\"right\":\"x\"}"),
         (
-            &["act", "cmd:echo", "{\"z\":[1,{\"y\":null}],\"cmd\":\"fail\"}"],
+            &["act", "cmd:echo", "{\"z\":[1,{\"y\":null}],\"cmd\":\"echo\"}"],
             "{\"z\":[1,{\"y\":null}],\"cmd\":\"echo\"}",
         ),
         (&["act", "", "{\"cmd\":\"echo\"}"], "{\"cmd\":\"echo\"}"),
@@ -298,10 +298,7 @@ fn act_prints_the_result() {
             "the command for cmd:fail ended with exit status: 3: the shelf is empty \
              (command_failed)",
         ),
-        (
-            &["act", "a:1", r#"{"cmd": "fail", "default$": {}}"#],
-            "no action found for {a:...} (act_not_found)",
-        ),
+        (&["act", "a:1", r#"{"cmd": "fail"}"#], "no action found for {a:...} (act_not_found)"),
         (&["act", "cmd:nobody"], "no action found for {cmd:nobody} (act_not_found)"),
         (
             &["act", "cmd:nobody,x:\"a\\u001b\""],
