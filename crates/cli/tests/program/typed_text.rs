@@ -5,7 +5,8 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, Ended};
+use crate::harness::agent::agent_command;
+use crate::harness::{Agent, Ended, Process};
 
 /// Strings that would change if they were read as numbers.
 const TEXTS: [&str; 10] = [
@@ -88,12 +89,33 @@ fn messages_and_served_patterns_keep_their_text() {
     let act =
         |args: &[&str]| -> Value { agent.run(&[&["act"], args].concat()).done().parse().unwrap() };
     for (text, expected) in samples() {
-        assert_eq!(act(&[&format!("cmd:echo,id:{text}")])["id"], expected);
+        let message = format!("cmd:echo,id:{text}");
+        // These are numbers, but a pattern would compare them as `1` and `-2.5e-8`.
+        if ["1.0", "-0.000000025"].contains(&text) {
+            assert!(agent.run(&["act", &message]).misused().contains("quotes"));
+        } else {
+            assert_eq!(act(&[&message])["id"], expected);
+        }
     }
     assert_eq!(act(&["cmd:echo", r#"{"price": 1.50}"#])["price"], 1.5);
     assert_eq!(act(&[r#"{"cmd": "echo", "price": 1.50}"#])["price"], 1.5);
     assert_eq!(act(&["v:1.10"]), json!([10]));
     assert!(agent.run(&["act", "v:1.1"]).failed().contains("act_not_found"));
+}
+
+#[test]
+fn numbers_that_would_change_are_refused_wherever_a_pattern_is_set() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "pin = 'branch:007'\n").unwrap();
+    let mut from_variable = agent_command(&["--listen=127.0.0.1:0"]);
+    from_variable.env("GRAPEVINE_PIN", "branch:007");
+    for mut command in [
+        from_variable,
+        agent_command(&["--listen=127.0.0.1:0", "--config", file.path().to_str().unwrap()]),
+        agent_command(&["--serve=v:1.0=cat"]),
+    ] {
+        assert!(Process::start(&mut command).end().misused().contains("put it in quotes"));
+    }
 }
 
 fn set_from_input(agent: &Agent, input: &[u8]) -> Ended {

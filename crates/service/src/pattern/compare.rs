@@ -5,6 +5,8 @@ use std::str::EncodeUtf16;
 
 use serde_json::{Map, Number, Value};
 
+use crate::json::is_integer;
+
 /// Values longer than this many bytes match no glob except `*`, which bounds the work per glob.
 /// This is four times the limit for pattern values.
 pub(crate) const MAX_GLOBBED_BYTES: usize = 1024;
@@ -12,11 +14,8 @@ pub(crate) const MAX_GLOBBED_BYTES: usize = 1024;
 /// The text that stands for every object and list.
 pub(crate) const STRUCTURE: &str = "[object Object]";
 
-/// JavaScript rounds larger integers: 2^53.
-const MAX_EXACT: u64 = 1 << 53;
-
-/// Converts a value to text like JavaScript's `String(value)`, so `1.0` becomes `1`. Returns `None`
-/// for null, which matches nothing.
+/// Converts a value to text like JavaScript's `String(value)`, so `1.0` becomes `1`, but keeps
+/// every digit of an integer. Returns `None` for null, which matches nothing.
 pub(crate) fn as_text(value: &Value) -> Option<Cow<'_, str>> {
     match value {
         Value::Null => None,
@@ -161,10 +160,8 @@ fn stands_for(expected: Token, found: Token) -> bool {
 }
 
 fn number_as_text(number: &Number) -> String {
-    match number.as_i64() {
-        Some(integer) if integer.unsigned_abs() <= MAX_EXACT => integer.to_string(),
-        _ => float_as_text(number.as_f64().unwrap_or(f64::NAN)),
-    }
+    let text = number.to_string();
+    if is_integer(&text) { text } else { float_as_text(number.as_f64().unwrap_or(f64::NAN)) }
 }
 
 /// Converts a number like ECMAScript's `Number::toString`: the shortest digits that are read back

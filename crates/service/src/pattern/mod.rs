@@ -3,6 +3,7 @@
 pub(crate) mod compare;
 pub(crate) mod matcher;
 pub(crate) mod text;
+mod words;
 
 use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
@@ -14,6 +15,7 @@ use serde::de::{Deserialize, Deserializer, Error as _};
 use serde::ser::{Serialize, Serializer};
 use serde_json::{Map, Value};
 
+use crate::json::shown_key;
 use crate::pattern::compare::{Compared, as_text, covers, value_matches};
 
 /// The maximum number of pairs in a pattern.
@@ -24,11 +26,17 @@ pub(crate) const MAX_KEY_BYTES: usize = 256;
 pub(crate) const MAX_VALUE_BYTES: usize = 256;
 /// How many patterns a log line shows.
 const MAX_LISTED: usize = 8;
+/// The most values that are read from text. This leaves room for the pairs that are ignored.
+const MAX_PARSED_VALUES: usize = 4 * MAX_PAIRS;
 
 /// The keys and values that a message must contain to match an action.
 ///
 /// Patterns are written in Seneca's relaxed JSON, such as `role:api,cmd:add`. Values are compared
 /// as text, as in JavaScript, so `1` equals both `"1"` and `1.0`. Null matches nothing.
+///
+/// Integers keep 64 bits. An unquoted number that wouldn't print back as it is written, such as
+/// `1.10`, `007` or `1e3`, is an error, so write `version:"1.10"`. In strict JSON, a number is
+/// always a number.
 ///
 /// Values can contain wildcards: `*` matches any text, and `?` matches one UTF-16 code unit. Write
 /// `**` or `*?` for a literal `*` or `?`. Only `*` matches lists, objects, and values longer than
@@ -55,14 +63,20 @@ pub struct Pattern(Arc<[(Box<str>, Box<str>)]>);
 impl Pattern {
     /// Parses a pattern typed by a user, for example on a command line.
     ///
-    /// [`str::parse`] follows Seneca, which reads `version:1.10` as `version:1.1`. This function
-    /// keeps the value as it was typed.
+    /// [`str::parse`] refuses `version:1.10`. This function keeps the value as text, as the CLI
+    /// does for every other value.
     ///
     /// # Errors
     /// Returns [`PatternError`] if the text is invalid or the pattern exceeds the size limits.
     #[doc(hidden)]
     pub fn from_typed(text: &str) -> Result<Pattern, PatternError> {
         Pattern::of(&text::parse_typed(text).map_err(PatternError)?)
+    }
+
+    /// Parses a pattern that a member has sent. Unlike an application, a member leaves out the
+    /// quotes around any number that JavaScript prints that way, such as `100000000000000000000`.
+    pub(crate) fn from_canonical(text: &str) -> Result<Pattern, PatternError> {
+        Pattern::of(&text::parse_canonical(text, MAX_PARSED_VALUES).map_err(PatternError)?)
     }
 
     /// Iterates over the key-value pairs, sorted by key.
@@ -211,7 +225,7 @@ impl Serialize for Pattern {
 
 impl<'de> Deserialize<'de> for Pattern {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Pattern, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+        Pattern::from_canonical(&String::deserialize(deserializer)?).map_err(D::Error::custom)
     }
 }
 
@@ -235,8 +249,8 @@ impl From<PatternError> for grapevine_cluster::Error {
 
 /// Conversion into a [`Pattern`].
 ///
-/// You can pass a string, a JSON object, or a tuple of both. If a key appears in both, the string
-/// wins.
+/// You can pass a string, a JSON object, or a tuple of both. If a key appears in both, its values
+/// must be the same.
 pub trait IntoPattern {
     /// Converts this value into a pattern.
     ///
@@ -291,14 +305,20 @@ impl<T: Borrow<Value>> IntoPattern for (&str, T) {
     fn into_pattern(self) -> Result<Pattern, PatternError> {
         let (text, value) = self;
         let mut pairs = object(value.borrow())?.clone();
-        pairs.extend(parse(text)?);
+        for (key, value) in parse(text)? {
+            let differs = pairs.get(&key).is_some_and(|other| as_text(other) != as_text(&value));
+            if differs && !key.ends_with('$') {
+                let key = shown_key(&key);
+                return Err(PatternError(format!("the key {key} has two values; remove one")));
+            }
+            pairs.insert(key, value);
+        }
         Pattern::of(&pairs)
     }
 }
 
 fn parse(text: &str) -> Result<Map<String, Value>, PatternError> {
-    // Leave room for the pairs that are ignored.
-    text::parse_at_most(text, 4 * MAX_PAIRS).map_err(PatternError)
+    text::parse_at_most(text, MAX_PARSED_VALUES).map_err(PatternError)
 }
 
 fn object(value: &Value) -> Result<&Map<String, Value>, PatternError> {

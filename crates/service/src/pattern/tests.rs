@@ -20,11 +20,8 @@ fn all_input_types_give_the_same_pattern() {
     assert_eq!("cmd:add,role:api".to_owned().into_pattern().unwrap(), expected);
     assert_eq!((&object).into_pattern().unwrap(), expected);
     assert_eq!(("cmd:add", json!({ "role": "api" })).into_pattern().unwrap(), expected);
-    assert_eq!(
-        ("cmd:add", &json!({ "role": "api", "cmd": "other" })).into_pattern().unwrap(),
-        expected,
-        "the text's value"
-    );
+    assert_eq!(("cmd:add", &object).into_pattern().unwrap(), expected);
+    assert!(refused(("cmd:other", &object)).contains("`cmd` has two values"));
     assert_eq!(object.into_pattern().unwrap(), expected);
     assert_eq!((&expected).into_pattern().unwrap(), expected);
 }
@@ -35,10 +32,48 @@ fn values_are_compared_as_text() {
         json!({ "a": 1.0, "b": true, "c": "1.0", "d": 1e21 }).into_pattern().unwrap().to_string(),
         r#"a:1,b:true,c:"1.0",d:1e+21"#
     );
-    assert_eq!(pattern("a:1.0"), pattern("a:'1'"));
-    assert_ne!(pattern("a:1.0"), pattern("a:'1.0'"));
+    assert_eq!(pattern(r#"{"a":1.0}"#), pattern("a:'1'"));
+    assert_ne!(pattern(r#"{"a":1.0}"#), pattern("a:'1.0'"));
     assert!(pattern("a:1").matches(json!({ "a": "1" }).as_object().unwrap()));
     assert!(!pattern("a:1").matches(json!({ "a": "1.0" }).as_object().unwrap()));
+}
+
+#[test]
+fn large_integers_keep_their_digits() {
+    for (id, neighbor) in [
+        (json!(1_724_442_618_569_203_714_u64), json!(1_724_442_618_569_203_715_u64)),
+        (json!(u64::MAX), json!(u64::MAX - 1)),
+        (json!(i64::MIN), json!(i64::MIN + 1)),
+    ] {
+        let own = pattern(&format!("id:{id}"));
+        let matches = |id: &Value| own.matches(json!({ "id": id }).as_object().unwrap());
+        assert!(matches(&id) && matches(&id.to_string().into()) && !matches(&neighbor), "{id}");
+        assert_eq!(json!({ "id": id }).into_pattern().unwrap(), own);
+        assert_eq!(own.to_string(), format!("id:\"{id}\""), "Seneca would round it without quotes");
+    }
+}
+
+#[test]
+fn integers_beyond_64_bits_need_quotes() {
+    for id in ["18446744073709551616", "-9223372036854775809", "100000000000000000000"] {
+        assert!(refused(format!("id:{id}")).ends_with("put it in quotes"), "{id}");
+        assert!(refused(format!(r#"{{"id":{id}}}"#)).contains("`id`"), "{id}");
+        assert_eq!(pattern(&format!("id:'{id}'")).compared("id").unwrap(), id);
+    }
+}
+
+/// A member that couldn't read one of these would ignore all of the sender's patterns.
+#[test]
+fn numbers_as_javascript_prints_them_are_read_from_members() {
+    let words = "1724442618569203700 18446744073709552000 -9223372036854776000 \
+        100000000000000000000 1e+21 1.5e-7 0.000001";
+    for word in words.split(' ') {
+        let text = format!("id:{word}");
+        let read: Pattern = serde_json::from_value(json!(text)).unwrap();
+        assert_eq!(read.compared("id").unwrap(), word);
+        assert_eq!(read.to_string(), text);
+    }
+    assert!(serde_json::from_value::<Pattern>(json!("v:1.10")).is_err());
 }
 
 #[test]
@@ -58,7 +93,7 @@ fn canonical_text_has_quotes_only_where_needed() {
         ("'a b':'null'", r#""a b":"null""#),
         ("a:'',b:'\\''", r#"a:"",b:"'""#),
         ("a:'x#y',b:'//x',c:x/y", r#"a:"x#y",b:"//x",c:x/y"#),
-        ("a:'007',b:7,c:'0x10',d:+7", r#"a:"007",b:7,c:"0x10",d:7"#),
+        ("a:'007',b:7,c:'0x10',d:'7'", r#"a:"007",b:7,c:"0x10",d:7"#),
         ("a:*,b:x?,c:it's,é:日本", "a:*,b:x?,c:it's,é:日本"),
     ] {
         assert_eq!(pattern(text).to_string(), canonical);
@@ -128,7 +163,7 @@ fn a_pattern_is_within_those_that_match_all_its_messages() {
         ("role:ab*", "role:a*", true),
         ("role:*x", "role:a*", false),
         ("role:secret", "role:api", false),
-        ("role:1", "role:1.0", true),
+        ("role:1", "role:'1'", true),
     ] {
         assert_eq!(pattern(inner).is_within(&pattern(outer)), expected, "{inner} within {outer}");
     }
@@ -170,6 +205,14 @@ proptest! {
     #[test]
     fn canonical_text_parses_to_the_same_pattern(pattern in any_pattern()) {
         prop_assert_eq!(pattern.to_string().parse::<Pattern>().unwrap(), pattern);
+    }
+
+    #[test]
+    fn members_read_every_value_that_looks_like_a_number(
+        text in "[+-]?[0-9]{0,18}0{0,5}(\\.[0-9]{0,3})?(e[+-]?[0-9]{1,3})?",
+    ) {
+        let pattern = json!({ "id": text }).into_pattern().unwrap();
+        prop_assert_eq!(Pattern::from_canonical(&pattern.to_string()).unwrap(), pattern);
     }
 
     #[test]

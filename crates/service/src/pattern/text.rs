@@ -1,16 +1,18 @@
 //! A parser for Seneca's relaxed JSON, the text form of patterns and messages:
 //! `role:api,cmd:add,left:2`.
 //!
-//! Accepted text has the same meaning as in Seneca 3.38. Text that Seneca guesses at, or drops
-//! silently, is refused: an unclosed brace, two commas in a row, `a:b:1`, comments, text that
-//! begins with a backtick, duplicate keys, lists at the top level, and numbers like `0xff`.
+//! Accepted text has the same meaning as in Seneca 3.38, except that integers keep 64 bits. Text
+//! that Seneca guesses at, or drops silently, is refused: an unclosed brace, two commas in a row,
+//! `a:b:1`, comments, text that begins with a backtick, duplicate keys, lists at the top level, and
+//! numbers like `0xff` or `1.10`; see [`words`].
 
 use std::fmt;
 
-use serde_json::{Map, Number, Value};
+use serde::de::IgnoredAny;
+use serde_json::{Map, Value};
 
 use crate::json;
-use crate::pattern::compare::as_text;
+use crate::pattern::words::{self, ReadWord};
 
 /// The maximum input length: 1 MiB.
 pub(crate) const MAX_TEXT_BYTES: usize = 1 << 20;
@@ -25,23 +27,43 @@ pub(crate) fn parse(text: &str) -> Result<Map<String, Value>, String> {
 
 /// Like [`parse`], but gives up after this many values, including nested ones.
 pub(crate) fn parse_at_most(text: &str, values: usize) -> Result<Map<String, Value>, String> {
-    parse_with(text, values, typed)
+    if serde_json::from_str::<IgnoredAny>(text).is_err() {
+        return parse_with(text, values, words::exact, words::like_seneca);
+    }
+    // In strict JSON, `1.10` can only be a number.
+    let object = parse_like_seneca(text, values)?;
+    json::check_fields(text)?;
+    Ok(object)
 }
 
-/// Parses an object that a person has typed. Unlike in Seneca, `1.10` and `007` stay text; see
+/// Like [`parse_at_most`], for a pattern that a member has written.
+pub(crate) fn parse_canonical(text: &str, values: usize) -> Result<Map<String, Value>, String> {
+    parse_at_most(text, values)
+        .or_else(|_| parse_with(text, values, words::canonical, words::like_seneca))
+}
+
+/// Like [`parse_at_most`], but accepts a number however it is written.
+pub(crate) fn parse_like_seneca(text: &str, values: usize) -> Result<Map<String, Value>, String> {
+    parse_with(text, values, words::like_seneca, words::like_seneca)
+}
+
+/// Parses an object on a command line, where `1.10` and `007` are text; see
 /// [`json::parse_typed`]. Strict JSON keeps its meaning.
 pub(crate) fn parse_typed(text: &str) -> Result<Map<String, Value>, String> {
     if json::parse(text).is_ok() {
         return parse(text);
     }
-    parse_with(text, usize::MAX, |word| Ok(json::parse_typed(word)))
+    parse_with(text, usize::MAX, words::typed, |word| Ok(json::parse_typed(word)))
 }
 
-/// Converts unquoted text to a value.
-type ReadWord = fn(&str) -> Result<Value, &'static str>;
-
-fn parse_with(text: &str, room: usize, read_word: ReadWord) -> Result<Map<String, Value>, String> {
-    let mut parser = Parser { text, at: 0, depth: 0, room, read_word };
+fn parse_with(
+    text: &str,
+    room: usize,
+    read_word: ReadWord,
+    read_option: ReadWord,
+) -> Result<Map<String, Value>, String> {
+    let mut parser =
+        Parser { text, at: 0, depth: 0, room, read_word, read_option, is_in_option: false };
     if text.len() > MAX_TEXT_BYTES {
         return parser
             .fail(format!("it is {} bytes long (the limit is {MAX_TEXT_BYTES})", text.len()));
@@ -62,19 +84,14 @@ pub(crate) fn write_key(f: &mut impl fmt::Write, key: &str) -> fmt::Result {
     if is_plain(key) { f.write_str(key) } else { write_quoted(f, key) }
 }
 
-/// Writes a value in a form that [`parse`] reads back. Only its [`as_text`] is preserved.
+/// Writes a value in a form that [`parse`] reads back. Only its text is preserved, not its type.
 pub(crate) fn write_value(f: &mut impl fmt::Write, text: &str) -> fmt::Result {
-    if is_plain(text) && reads_back_unchanged(text) {
+    // The Seneca plugin parses these patterns too.
+    if is_plain(text) && words::survives_seneca(text) {
         f.write_str(text)
     } else {
         write_quoted(f, text)
     }
-}
-
-/// Returns whether text keeps its form when it is parsed without quotes. `1.0` and `null` don't.
-fn reads_back_unchanged(text: &str) -> bool {
-    let Ok(value) = typed(text) else { return false };
-    as_text(&value).is_some_and(|read| read == text)
 }
 
 fn write_quoted(f: &mut impl fmt::Write, text: &str) -> fmt::Result {
@@ -117,6 +134,9 @@ struct Parser<'t> {
     /// How many more values may follow.
     room: usize,
     read_word: ReadWord,
+    /// Replaces `read_word` under a top-level key that ends in `$`.
+    read_option: ReadWord,
+    is_in_option: bool,
 }
 
 impl<'t> Parser<'t> {
@@ -141,6 +161,9 @@ impl<'t> Parser<'t> {
                 return Ok(pairs);
             }
             let key = self.key()?;
+            if self.depth == 0 {
+                self.is_in_option = key.ends_with('$');
+            }
             self.skip_space();
             if !self.takes(':') {
                 return self.fail("a key must be followed by a colon and its value");
@@ -213,7 +236,8 @@ impl<'t> Parser<'t> {
             _ => {
                 let start = self.at;
                 let text = self.plain("a value")?;
-                (self.read_word)(text).or_else(|problem| self.fail_at(start, problem))
+                let read = if self.is_in_option { self.read_option } else { self.read_word };
+                read(text).or_else(|problem| self.fail_at(start, problem))
             }
         }
     }
@@ -307,56 +331,6 @@ impl<'t> Parser<'t> {
         Err(format!("at character {}: {}", before.chars().count() + 1, problem.into()))
     }
 }
-
-/// Converts unquoted text to a value, as Seneca does.
-fn typed(text: &str) -> Result<Value, &'static str> {
-    match text {
-        "true" => Ok(Value::Bool(true)),
-        "false" => Ok(Value::Bool(false)),
-        "null" => Ok(Value::Null),
-        _ => match number(text)? {
-            Some(number) => Ok(Value::Number(number)),
-            None => Ok(text.into()),
-        },
-    }
-}
-
-/// Parses a decimal number, including forms like `+1`, `.5`, `1.` and `017` (which is 17). Rejects
-/// `0xff` and `1_000`, because Seneca 3 reads them as numbers but Seneca 0.9 as text.
-fn number(text: &str) -> Result<Option<Number>, &'static str> {
-    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
-    if !unsigned.starts_with(|c: char| c == '.' || c.is_ascii_digit()) {
-        return Ok(None);
-    }
-    let radix = match unsigned.get(..2) {
-        Some("0x") => 16,
-        Some("0o") => 8,
-        Some("0b") => 2,
-        _ => 10,
-    };
-    if radix != 10 {
-        let digits = unsigned[2..].replace('_', "");
-        let is_number = !digits.is_empty() && digits.chars().all(|c| c.is_digit(radix));
-        return if is_number { Err(NOT_DECIMAL) } else { Ok(None) };
-    }
-    let Ok(number) = text.replace('_', "").parse::<f64>() else { return Ok(None) };
-    if text.contains('_') {
-        return Err(NOT_DECIMAL);
-    }
-    // JavaScript has only one type of number, so 1.0 and 1e3 are integers.
-    let is_whole = number.fract() == 0.0 && number.abs() <= (1u64 << 53) as f64;
-    let whole = match text.parse::<i128>() {
-        Ok(whole) => Some(whole),
-        Err(_) if is_whole => Some(number as i128),
-        Err(_) => None,
-    };
-    let exact = whole.and_then(Number::from_i128);
-    let number = exact.or_else(|| Number::from_f64(number)).ok_or(TOO_LARGE)?;
-    Ok(Some(number))
-}
-
-const NOT_DECIMAL: &str = "write this number with decimal digits only, or put it in quotes";
-const TOO_LARGE: &str = "this number is too large; put it in quotes";
 
 #[cfg(test)]
 mod tests;

@@ -165,9 +165,12 @@ impl WireError {
             return false;
         }
         let Some(named) = self.named_message() else { return false };
-        // Seneca abbreviates lists and objects, so they are not compared.
-        let is_same = |(key, value): (&String, &Value)| {
-            value.is_array() || value.is_object() || message.compared(key) == as_text(value)
+        let rounded = |key: &str| message.get(key)?.parse::<f64>().ok();
+        let is_same = |(key, value): (&String, &Value)| match value {
+            // Seneca abbreviates lists and objects, and rounds large integers.
+            Value::Array(_) | Value::Object(_) => true,
+            Value::Number(number) if rounded(key) == number.as_f64() => true,
+            _ => message.compared(key) == as_text(value),
         };
         named.len() == message.len() && named.iter().all(is_same)
     }
@@ -176,7 +179,7 @@ impl WireError {
     fn named_message(&self) -> Option<Message> {
         let (_, rest) = self.message()?.split_once(NOT_FOUND)?;
         let (named, _) = rest.rsplit_once(NO_DEFAULT)?;
-        text::parse_at_most(named, MAX_QUOTED_VALUES).ok()
+        text::parse_like_seneca(named, MAX_QUOTED_VALUES).ok()
     }
 
     /// Returns whether an idempotent call should fail over after this error.

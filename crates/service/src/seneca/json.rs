@@ -13,7 +13,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::json::{problem, string_len, utf16_unit};
+use crate::json::{is_integer, problem, string_len, utf16_unit};
 use crate::message::outline;
 use crate::pattern::compare::{Compared, STRUCTURE, as_text};
 
@@ -171,6 +171,10 @@ impl Compared for Fields<'_> {
         if text.starts_with(['{', '[']) {
             return Some(STRUCTURE.into());
         }
+        // Parsing would round an integer beyond 64 bits, which could then pass for its neighbor.
+        if is_integer(text) {
+            return Some(text.into());
+        }
         let value = serde_json::from_str(text).ok()?;
         Some(Cow::Owned(as_text(&value)?.into_owned()))
     }
@@ -300,6 +304,13 @@ mod tests {
             assert_eq!(fields.compared(key), parsed.compared(key), "{key}");
         }
         assert_eq!(fields.compared("a").unwrap(), "last");
+    }
+
+    #[test]
+    fn integers_of_any_size_keep_their_digits() {
+        let fields = Fields::read(r#"{"a": 100000000000000000001, "b": -0}"#).unwrap();
+        assert_eq!(fields.compared("a").unwrap(), "100000000000000000001");
+        assert_eq!(fields.compared("b").unwrap(), "0");
     }
 
     #[test]

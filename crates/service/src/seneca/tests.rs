@@ -201,6 +201,24 @@ fn long_messages_are_recognized_in_errors_of_seneca() {
     }
 }
 
+#[test]
+fn rounded_numbers_are_recognized_in_errors_of_seneca() {
+    for (sent, printed, is_not_run) in [
+        ("1724442618569203714", "1724442618569203700", true),
+        ("18446744073709551615", "18446744073709552000", true),
+        ("1e20", "100000000000000000000", true),
+        ("-0.0", "-0", true),
+        ("7", "8", false),
+    ] {
+        let text =
+            format!("No matching action pattern found for {{ id: {printed} }}, and no default");
+        let error = json!({"code": "act_not_found", "message": text}).to_string();
+        let error = WireError::read(&error, false, &budget());
+        let message = format!(r#"{{"id":{sent}}}"#);
+        assert_eq!(error.is_not_run(&Fields::read(&message).unwrap()), is_not_run, "{sent}");
+    }
+}
+
 /// This is how lines that are too long get an answer.
 #[test]
 fn beginning_of_a_line_identifies_the_request() {

@@ -53,9 +53,11 @@ fn every_form_of_a_message_is_the_same_call() {
             matches!(found, Err(ActError::InvalidMessage { .. })),
             "the values of a pattern are strings: {found:?}"
         );
-        // If both contain a key, the value in the text wins.
-        let sum: Sum = service.act(("role:api,cmd:add,left:40", &numbers)).unwrap();
-        assert_eq!(sum, Sum { result: 43 });
+        // If both contain a key, they must agree on its value.
+        let sum: Sum = service.act(("role:api,cmd:add,left:2", &numbers)).unwrap();
+        assert_eq!(sum, Sum { result: 5 });
+        let error = service.act::<Sum>(("role:api,cmd:add,left:40", &numbers)).unwrap_err();
+        assert!(error.to_string().contains("`left`"), "{error}");
     }
     for wrong in [json!([1]), json!("role:api"), json!(null)] {
         assert!(
@@ -90,8 +92,8 @@ fn every_form_of_a_pattern_is_the_same_action() {
     assert_eq!(runs(), "object");
     service.add(("a:1", json!({"b": "x"})), handler("both")).unwrap();
     assert_eq!(runs(), "both");
-    service.add(("a:1", json!({"a": 2, "b": "x"})), handler("text wins")).unwrap();
-    assert_eq!(runs(), "text wins");
+    service.add(("a:1", json!({"a": 2, "b": "x"})), handler("conflict")).unwrap_err();
+    assert_eq!(runs(), "both");
     service.add("a:1,b:x".parse::<Pattern>().unwrap(), handler("pattern")).unwrap();
     assert_eq!(runs(), "pattern");
     assert_eq!(
@@ -141,7 +143,7 @@ fn messages_find_their_action_by_senecas_rules() {
         ("A:1", ""),
         ("{a:null,b:2}", "b:2"),
         ("{a:'1',b:'2'}", "a:1,b:2"),
-        ("{a:1.0}", "a:1"),
+        (r#"{"a":1.0}"#, "a:1"),
     ];
     for service in [&caller, &provider] {
         for (message, expected) in observed {

@@ -2,6 +2,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
+use crate::pattern::compare::as_text;
 
 fn refused(text: &str) -> String {
     parse(text).unwrap_err().to_string()
@@ -26,7 +27,7 @@ fn reads_the_usual_forms_of_seneca() {
 
 #[test]
 fn values_have_their_types() {
-    let text = "a:true,b:false,c:null,d:,e:1.50,f:-2,g:x1,h:'1',\
+    let text = "a:true,b:false,c:null,d:,e:1.5,f:-2,g:x1,h:'1',\
         i:{j:[1,[],{k:l}]},m:[1 'x y',],n:True,o:it's";
     let read = json!({
         "a": true, "b": false, "c": null, "d": null, "e": 1.5, "f": -2, "g": "x1", "h": "1",
@@ -37,14 +38,38 @@ fn values_have_their_types() {
 
 #[test]
 fn whole_numbers_are_integers() {
-    let read =
-        parse("a:1.0,b:1e3,c:-0,d:18446744073709551615,e:-9223372036854775808,f:9007199254740993")
-            .unwrap();
-    let read = Value::Object(read).to_string();
+    let text = r#"{"a":1.0,"b":1e3,"c":-0,"d":18446744073709551615,"e":-9223372036854775808,
+        "f":9007199254740993}"#;
+    let read = Value::Object(parse(text).unwrap()).to_string();
     assert_eq!(
         read,
         r#"{"a":1,"b":1000,"c":0,"d":18446744073709551615,"e":-9223372036854775808,"f":9007199254740993}"#
     );
+}
+
+#[test]
+fn numbers_that_would_change_are_refused_except_in_options() {
+    let words = "1.10 007 +49 1e3 1234e56 1.0 -0 .5 1. 0.0000001 0.1234567890123456789 1e-999 \
+        18446744073709551616 -9223372036854775809 100000000000000000000";
+    for word in words.split(' ') {
+        for shape in ["a:X", "{a:X}", "a:[1,X]", "a:{b:X}", "a:{b$:X}", "b$:1,a:X", "\"a\":X"] {
+            let text = shape.replace('X', word);
+            assert!(refused(&text).contains("put it in quotes"), "{text}");
+        }
+        assert_eq!(parse(&format!("a:'{word}'")).unwrap()["a"], word);
+        let read = parse(&format!("shard$:{word},default$:{{a:[{word}]}}")).unwrap();
+        assert_eq!(read["shard$"].as_f64(), word.parse().ok(), "{word}");
+        assert_eq!(read["default$"]["a"][0], read["shard$"], "{word}");
+    }
+}
+
+#[test]
+fn command_lines_keep_text_but_refuse_numbers_that_would_change() {
+    assert_eq!(parse_typed("v:1.10").unwrap()["v"], "1.10");
+    for word in ["1.0", "-0.0", "0.0000001"] {
+        assert!(parse_typed(&format!("v:{word}")).unwrap_err().contains("quotes"), "{word}");
+        assert!(parse_typed(&format!("timeout$:{word}")).unwrap()["timeout$"].is_number());
+    }
 }
 
 #[test]
@@ -117,15 +142,22 @@ fn same(one: &Value, other: &Value) -> bool {
     }
 }
 
-/// Accepted text means the same as in Seneca 3.38. Text on which both versions agree is accepted.
+/// Accepted text means the same as in Seneca 3.38. Text on which both versions agree is accepted,
+/// though an application may have to quote a number in it.
 #[test]
 fn reads_the_same_as_the_real_seneca() {
     let (mut accepted, mut agreed) = (0, 0);
     for line in include_str!("../../../tests/recorded/jsonic.jsonl").lines() {
         let (text, by_3, by_0): (String, Value, Value) = serde_json::from_str(line).unwrap();
-        match parse(&text) {
+        match parse_like_seneca(&text, usize::MAX) {
             Ok(object) => {
-                accepted += 1;
+                match parse(&text) {
+                    Ok(exact) => {
+                        accepted += 1;
+                        assert_eq!(exact, object, "{text:?}");
+                    }
+                    Err(error) => assert!(error.contains("this number"), "{text:?}: {error}"),
+                }
                 assert!(
                     same(&Value::Object(object), &by_3),
                     "{text:?}: {:?}, not {by_3}",
@@ -133,6 +165,7 @@ fn reads_the_same_as_the_real_seneca() {
                 );
             }
             Err(error) => {
+                assert!(parse(&text).is_err(), "{text:?}");
                 let agree = !by_3.is_null() && same(&by_3, &by_0);
                 let on_purpose =
                     ["duplicate key", ", not `,`", "comments are not supported", "decimal digits"];
