@@ -81,7 +81,7 @@ pub(super) fn read(peer: PeerAddr, published: &Advertisement) -> Result<Advertis
 fn parse_sorted<'a>(texts: impl Iterator<Item = &'a String>) -> Result<Vec<Pattern>, String> {
     let mut patterns = Vec::new();
     for text in texts {
-        patterns.push(text.parse::<Pattern>().map_err(|error| error.to_string())?);
+        patterns.push(Pattern::from_canonical(text).map_err(|error| error.to_string())?);
     }
     patterns.sort();
     patterns.dedup();
