@@ -357,11 +357,17 @@ fn ids_are_repeated_unchanged() {
 
 /// JavaScript can cut a string within a surrogate pair.
 #[test]
-fn lone_surrogates_are_replaced_only_in_calls() {
+fn lone_surrogates_are_replaced_only_in_calls_from_seneca() {
     let agent = Agent::start(&["--serve=cmd:echo=cat"]);
     let mut talk = agent.connect();
     talk.send("{\"do\": \"set\", \"key\": \"ab\\ud83d\", \"value\": 1}\n");
     assert_eq!(talk.reply()["error"]["code"], "encode");
     talk.send("{\"do\": \"act\", \"message\": \"cmd:echo\", \"data\": {\"t\": \"ab\\ud83d\"}}\n");
+    let error = &talk.reply()["error"];
+    assert_eq!(error["code"], "invalid_message");
+    assert!(error["message"].as_str().unwrap().contains("`t`"), "{error}");
+    let call =
+        r#""do": "act", "at_least": "cmd:echo", "message": {"cmd": "echo", "t": "ab\ud83d"}"#;
+    talk.send(format!("{{{call}}}\n"));
     assert_eq!(talk.reply()["result"]["t"], "ab\u{fffd}");
 }

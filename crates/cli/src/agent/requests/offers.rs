@@ -28,10 +28,16 @@ static NEXT_WORKER: AtomicU64 = AtomicU64::new(1 << 63);
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Serve {
+    #[serde(deserialize_with = "written_pattern")]
     pattern: Pattern,
     timeout_ms: Option<u64>,
     worker: Option<u64>,
     capacity: Option<usize>,
+}
+
+/// Parses a pattern by the rules for applications, which are stricter than those for members.
+fn written_pattern<'de, D: serde::Deserializer<'de>>(reader: D) -> Result<Pattern, D::Error> {
+    String::deserialize(reader)?.parse().map_err(serde::de::Error::custom)
 }
 
 #[derive(Deserialize)]

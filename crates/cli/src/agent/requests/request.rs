@@ -181,7 +181,9 @@ impl RequestLine {
                 return RequestLine { request: Err(too_long(code)), ..line };
             }
         };
-        let is_altered = json::replace_lone_surrogates(bytes);
+        let is_altered = json::has_lone_surrogate(bytes)
+            && !is_call_with_cut_text(bytes)
+            && json::replace_lone_surrogates(bytes);
         match object(bytes) {
             Ok(fields) if is_altered => RequestLine::of(fields).refuse_unless_call(),
             Ok(fields) => RequestLine::of(fields),
@@ -218,6 +220,15 @@ impl RequestLine {
             request: kind.and_then(|kind| Request::parse(kind, fields)),
         }
     }
+}
+
+/// Whether this is a call with a lone surrogate in its message or data. Such a line stays as it is,
+/// so that the error can name the field. Seneca's calls, which have `at_least`, don't count.
+fn is_call_with_cut_text(line: &[u8]) -> bool {
+    let Ok(fields) = object(line) else { return false };
+    let mut parts = ["message", "data"].into_iter().filter_map(|name| fields.get(name));
+    let is_cut = parts.any(|part| json::has_lone_surrogate(part.get().as_bytes()));
+    is_cut && !fields.contains_key("at_least") && RequestLine::of(fields).is_call
 }
 
 fn unknown(name: &str) -> ReplyError {
