@@ -4,7 +4,7 @@
 const { DRAIN_MS, MAX_DETAILS_CHARS, describe } = require('./calls')
 const { runFor } = require('./context')
 const { refused } = require('./errors')
-const { parsePattern } = require('./pattern')
+const { idOf } = require('./pattern')
 const { callJsonOf, objectOf } = require('./values')
 const { Deadline } = require('./waiting')
 
@@ -50,7 +50,7 @@ class Actions {
     const incoming = this.#calls.receive(event, agent)
     if (!incoming) return
     try {
-      const action = this.#actions.get(parsePattern(event.pattern).id)
+      const action = this.#actions.get(idOf(event.pattern))
       if (!action) {
         const message = `${event.pattern} was withdrawn`
         return incoming.answer({ error: { code: 'withdrawn', message, not_run: true } })

@@ -34,13 +34,34 @@ function callJsonOf(what, value) {
   return new Json(new Writer(what, { isCall: true }).write(value))
 }
 
-/** A key without a value stays in the pattern as null, or else the call's data could fill it in. */
-function patternJsonOf(pattern) {
+/**
+ * A key without a value stays in the pattern as null, or else the call's data could fill it in. A
+ * prior gets a message that has already been received, whose large numbers can only be floats.
+ */
+function patternJsonOf(pattern, { isPrior = false } = {}) {
   if (typeof pattern !== 'object' || pattern === null) return callJsonOf('the message', pattern)
   // A getter of a class would be left out, too.
   if (!isPlain(pattern)) throw new TypeError('a pattern must be a string or a plain object')
   const kept = ([key, value]) => [key, key.endsWith('$') ? value : (simplified(value) ?? null)]
-  return callJsonOf('the message', Object.fromEntries(Object.entries(pattern).map(kept)))
+  const pairs = Object.entries(pattern).map(kept)
+  for (const [key, value] of pairs) {
+    const problem = !isPrior && !key.endsWith('$') && whyNotExact(key, value)
+    if (problem) throw new TypeError(problem)
+  }
+  return callJsonOf('the message', Object.fromEntries(pairs))
+}
+
+/** Why a pattern can't have this value, if it is a number that could pass for another one. */
+function whyNotExact(key, value) {
+  if (typeof value === 'bigint' && !fits64Bits(value)) {
+    return `the integer in \`${key}\` doesn't fit in 64 bits; put it in quotes`
+  }
+  if (typeof value !== 'number' || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return undefined
+  if (!Number.isFinite(value)) return `the number in \`${key}\` is NaN or infinite; use a string`
+  return (
+    `the number in \`${key}\` is beyond 2^53, so JavaScript may have rounded it; use a BigInt or ` +
+    "a string, or pass it as a call's data"
+  )
 }
 
 /** Writes an object. Fields that aren't `Json` yet follow the rules of `JSON.stringify`. */
@@ -203,4 +224,13 @@ function replaceUnsafeIntegers(json, replace) {
   })
 }
 
-module.exports = { Json, callJsonOf, jsonOf, objectOf, parseLine, patternJsonOf, stringify }
+module.exports = {
+  Json,
+  callJsonOf,
+  jsonOf,
+  objectOf,
+  parseLine,
+  patternJsonOf,
+  stringify,
+  whyNotExact,
+}
