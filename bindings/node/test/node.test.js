@@ -205,7 +205,7 @@ for (const [kind, open] of Object.entries(KINDS)) {
 
     test('finds the handler for every spelling of a pattern', async (t) => {
       const node = await open(t)
-      const texts = [' b: 1, a: x  z:1 ', '{"c":"1,2"}', "d:'q'", 'e:1.50', 'f:true', 'g:a*', 'h:"a:b"']
+      const texts = [' b: 1, a: x  z:1 ', '{"c":"1,2"}', "d:'q'", 'e:1.5', 'f:true', 'g:a*', 'h:"a:b"']
       const objects = ['', 'a"b', "it's", 'é\n\u0001\\', '1.0', '007', ' ', '{', 'null'].map((v) => ({ 'o k': v }))
       for (const [n, pattern] of [...texts, ...objects].entries()) {
         await node.serve(pattern, () => [n])
@@ -249,9 +249,40 @@ for (const [kind, open] of Object.entries(KINDS)) {
         assert.deepEqual((await watch.next()).value.value, parse(value))
       }
       for (const cmd of ['read', 'erase']) await node.serve({ cmd }, () => [cmd])
-      for (const { pattern, data, result } of table.calls) {
-        assert.deepEqual(await node.act(pattern, JSON.parse(data)).catch(({ code }) => [code]), [result], data)
+      await node.serve('cmd:forward', (message) => node.act('cmd:read,by:forward', message))
+      for (const { pattern, data, result, says = '', only } of table.calls) {
+        if (only === 'text') continue
+        const [outcome, message = ''] = await node.act(pattern, JSON.parse(data)).catch((it) => [it.code, it.message])
+        assert(outcome === result && message.includes(says), `${pattern} ${data}: ${outcome} ${message}`)
       }
+      for (const { pattern, data, other, error } of table.patterns) {
+        const served = node.serve(pattern, () => [pattern])
+        if (error) {
+          await assert.rejects(served, new RegExp(error), pattern)
+          continue
+        }
+        await served
+        for (const message of [pattern, parse(data)]) assert.deepEqual(await node.act(message), [pattern])
+        await assert.rejects(node.act(other), { code: 'act_not_found' })
+      }
+    })
+
+    test('takes a BigInt in a pattern, but no number that may have been rounded', async (t) => {
+      const node = await open(t)
+      const id = 1724442618569203714n
+      await node.serve({ id }, () => ['mine'])
+      assert(await node.waitFor({ id }))
+      assert.deepEqual(await node.act({ id }, null, { shard: id }), ['mine'])
+      for (const pattern of [{ id: Number(id) }, { id: 2n ** 64n }, { id: NaN }]) {
+        await assert.rejects(node.serve(pattern, () => null), /`id`/)
+        for (const method of ['act', 'waitFor', 'withdraw']) await assert.rejects(node[method](pattern), /`id`/)
+      }
+      await node.withdraw(`id:${id}`)
+      assert.equal(await node.waitFor({ id }, { timeout: 0 }), false)
+      await node.serve('cmd:size', ({ size }) => [size])
+      await node.serve('cmd:size,size:*', (message) => node.act(message, null, { prior: true }))
+      assert.deepEqual(await node.act('cmd:size', { size: 1e20 }), [1e20])
+      assert.equal(await node.waitFor({ cmd: 'size', id: undefined }, { timeout: 0 }), true)
     })
   })
 }

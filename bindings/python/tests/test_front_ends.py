@@ -5,7 +5,7 @@ import json
 import os
 
 import pytest
-from conftest import LONG, ROOT
+from conftest import LONG, ROOT, code_of
 
 from grapevine import Error, Node
 from grapevine._values import loads
@@ -32,14 +32,34 @@ def test_values_and_calls(node):
         elif row.get("only") != "text":
             with pytest.raises(ValueError, match=row["error"]):
                 node["k"] = loads(row["json"])
-    node.serve("cmd:read", lambda call: ["read"])
-    node.serve("cmd:erase", lambda call: ["erase"])
+    serve_actions(node)
     for row in TABLE["calls"]:
+        if row.get("only") == "text":
+            continue
         try:
             [result] = node.act(row["pattern"], json.loads(row["data"]))
         except Error as error:
             result = error.code
+            assert row.get("says", "") in str(error), row
         assert result == row["result"], row
+
+
+def serve_actions(node):
+    node.serve("cmd:forward", lambda call: node.act("cmd:read,by:forward", call.message))
+    node.serve("cmd:read", lambda call: ["read"])
+    node.serve("cmd:erase", lambda call: ["erase"])
+
+
+def test_patterns(node):
+    for row in TABLE["patterns"]:
+        pattern = row["pattern"]
+        if "error" in row:
+            with pytest.raises(Error, match=row["error"]):
+                node.offer(pattern)
+            continue
+        node.serve(pattern, lambda call, pattern=pattern: [pattern])
+        assert node.act(pattern) == node.act(json.loads(row["data"])) == [pattern]
+        assert code_of(node.act, json.loads(row["other"])) == "act_not_found", row
 
 
 @pytest.mark.skipif("LD_LIBRARY_PATH" not in os.environ, reason="needs the C library")
@@ -67,10 +87,19 @@ def test_c(other):
             assert value(node) == json.loads(row["value"]), row
         else:
             assert row["error"] in c.gv_error().decode(), row
-    other.serve("cmd:read", lambda call: ["read"])
-    other.serve("cmd:erase", lambda call: ["erase"])
+    serve_actions(other)
     assert c.gv_wait_for(node, b"cmd:erase", -1) == 1
     for row in TABLE["calls"]:
         result = c.gv_act_with(node, row["pattern"].encode(), row["data"].encode(), None, -1)
         assert (json.loads(result)[0] if result else c.gv_error_code().decode()) == row["result"]
+        assert result or row.get("says", "") in c.gv_error().decode(), row
+    for row in TABLE["patterns"]:
+        pattern = row["pattern"].encode()
+        if "error" not in row:
+            other.serve(row["pattern"], lambda call: [])
+            assert c.gv_wait_for(node, pattern, -1) == 1
+            assert c.gv_wait_for(node, row["data"].encode(), 0) == 1, row
+            assert c.gv_wait_for(node, row["other"].encode(), 0) == 0, row
+        else:
+            assert not c.gv_act_with(node, pattern, None, None, -1), row
     c.gv_close(node)

@@ -2,12 +2,12 @@
 
 use grapevine_cluster::Node;
 use grapevine_embed::settings::Settings;
-use grapevine_service::{Message, Service, json};
+use grapevine_service::{Message, Service, json, message};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::harness::agent::agent_command;
-use crate::harness::{Agent, Process};
+use crate::harness::{Agent, Process, quoted};
 
 /// A row from any section. All fields are strings.
 #[derive(Debug, Default, Deserialize)]
@@ -21,6 +21,9 @@ struct Row {
     value: String,
     error: Option<String>,
     result: String,
+    other: String,
+    says: String,
+    only: String,
 }
 
 fn rows(part: &str) -> Vec<Row> {
@@ -100,15 +103,59 @@ fn calls_reach_the_same_action() {
         service.add(format!("cmd:{name}"), move |_: Message| Ok([name])).unwrap();
         args.extend(["--serve".to_owned(), format!("cmd:{name}=echo '[\"{name}\"]'")]);
     }
+    let inner = service.clone();
+    let forward = move |message: Message| Ok(inner.act::<Value>(("cmd:read,by:forward", message))?);
+    service.add("cmd:forward", forward).unwrap();
+    let program = quoted(env!("CARGO_BIN_EXE_grapevine"));
+    args.push(format!("--serve=cmd:forward={program} act cmd:read,by:forward \"$(cat)\""));
     args.extend(["--listen", "127.0.0.1:0"].map(str::to_owned));
     let agent = Agent::start(&args.iter().map(String::as_str).collect::<Vec<_>>());
     let mut talk = agent.connect();
-    for Row { pattern, data, result, .. } in rows("calls") {
-        let of_library = service.act::<[String; 1]>((&*pattern, json::parse(&data).unwrap()));
-        let of_library = of_library.map_or_else(|error| error.code().to_owned(), |[name]| name);
+    for Row { pattern, data, result, says, only, .. } in rows("calls") {
+        let mut of_library = vec![message(&pattern, Some(&data)).and_then(|it| service.act(it))];
+        if only != "text" {
+            of_library.push(service.act::<[String; 1]>((&*pattern, json::parse(&data).unwrap())));
+        }
+        for outcome in of_library {
+            let error = outcome.as_ref().err().map(ToString::to_string).unwrap_or_default();
+            let outcome = outcome.map_or_else(|error| error.code().to_owned(), |[name]| name);
+            assert!(outcome == result && error.contains(&says), "{pattern} {data}: {error}");
+        }
         talk.send(format!("{{\"do\": \"act\", \"message\": \"{pattern}\", \"data\": {data}}}\n"));
         let reply = talk.reply();
+        assert!(reply.to_string().contains(&says), "{pattern} {data}: {reply}");
         let of_program = reply.pointer("/error/code").unwrap_or(&reply["result"][0]);
-        assert_eq!([&json!(of_library), of_program], [&json!(result); 2], "{pattern} {data}");
+        // A command can't pass on the code of its own call.
+        let has_command_failed = pattern == "cmd:forward" && result != "read";
+        let expected = if has_command_failed { "command_failed" } else { &result };
+        assert_eq!(of_program, expected, "{pattern} {data}");
+    }
+    service.close();
+}
+
+#[test]
+fn patterns_mean_what_was_written() {
+    let service = Service::builder().start().unwrap();
+    let agent = Agent::start(&[]);
+    let mut talk = agent.connect();
+    for Row { pattern, data, other, error, .. } in rows("patterns") {
+        let answer = pattern.clone();
+        let added = service.add(&pattern, move |_: Message| Ok([answer.clone()]));
+        talk.send(format!("{}\n", json!({"do": "serve", "pattern": pattern})));
+        let reply = talk.reply();
+        if let Some(wanted) = error {
+            for error in [added.unwrap_err().to_string(), reply["error"].to_string()] {
+                assert!(error.contains(&wanted), "{pattern}: {error}");
+            }
+            continue;
+        }
+        added.unwrap();
+        assert_eq!(service.act::<Value>(&pattern).unwrap()[0], pattern);
+        assert_eq!(service.act::<Value>(&data).unwrap()[0], pattern);
+        assert_eq!(service.act::<Value>(&other).unwrap_err().code(), "act_not_found");
+        for (message, is_found) in [(&pattern, true), (&data, true), (&other, false)] {
+            let reply = talk.done(json!({"do": "wait_for", "message": message, "timeout_ms": 0}));
+            assert_eq!(reply["found"], is_found, "{pattern} {message}");
+        }
     }
 }
