@@ -176,6 +176,7 @@ pub enum Reply {
         ready: bool,
         peer: PeerAddr,
         name: Name,
+        cluster: String,
         /// Whether another member holds this agent's name.
         duplicate: bool,
         /// Whether keys are still waiting for the previous agent's clients.

@@ -346,11 +346,22 @@ pub fn health(agent: &Agent) -> Reply {
     let call_timeout_ms = grapevine_embed::whole_milliseconds(agent.call_timeout);
     let peer = agent.node.addr();
     let name = agent.node.name();
+    let cluster = agent.node.cluster();
     let duplicate = agent.node.member(peer).is_some_and(|own| own.duplicate);
     let ready = health.is_ready();
     let restoring = agent.is_restoring();
     let overdue = !ready && agent.node.is_join_overdue();
-    Reply::Health { health, ready, peer, name, duplicate, restoring, overdue, call_timeout_ms }
+    Reply::Health {
+        health,
+        ready,
+        peer,
+        name,
+        cluster,
+        duplicate,
+        restoring,
+        overdue,
+        call_timeout_ms,
+    }
 }
 
 pub fn metrics(agent: &Agent) -> Reply {
