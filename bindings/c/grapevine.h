@@ -593,6 +593,8 @@ int gv_reply_error_with(gv_calls *calls, uint64_t id, const char *code, const ch
  * Withdraws the offer and frees the handle. Calls that you haven't read yet fail over to another
  * member. Calls that you have read but not answered may have run, so their callers get
  * "connection_lost", unless the calls are idempotent.
+ *
+ * Less specific actions then get the pattern's calls, unless the node stops within 250 ms.
  */
 void gv_withdraw(gv_calls *calls);
 

@@ -221,8 +221,8 @@ pub struct ActArgs {
 /// The arguments that `act`, `act-all` and `tell-all` share.
 #[derive(Debug, Group)]
 pub struct CallArgs {
-    /// The message, such as role:api,cmd:add,left:2. Its values override the JSON argument. Text
-    /// like 1.10 or 007 stays a string here; use the JSON argument to force a number.
+    /// The message, such as role:api,cmd:add,left:2. Text like 1.10 or 007 stays a string here; use
+    /// the JSON argument to force a number.
     pub pattern: String,
     /// The message, or additional fields for it, as a JSON object.
     #[arg(value_name = "JSON")]
