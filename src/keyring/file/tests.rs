@@ -146,7 +146,9 @@ fn saving_keeps_the_acl_or_its_absence() {
         acl.extend([tag, 0, rights, 0, 1, 0, 0, 0]);
     }
     if setxattr(file.path(), NAME, &acl, XattrFlags::empty()).is_err() {
-        return eprintln!("SKIPPED: this file system has no ACLs");
+        // `eprintln` would print to the captured output.
+        let line = b"SKIPPED: this file system has no ACLs\n";
+        return std::io::Write::write_all(&mut std::io::stderr(), line).unwrap();
     }
     file.save(&Keyring::new(key())).unwrap();
     assert_eq!(getxattr(file.path(), NAME, &mut [0; 100]), Ok(acl.len()));
