@@ -2,7 +2,6 @@
 
 import pytest
 from conftest import LONG, until
-
 from grapevine import Error
 
 DRY = "cmd:purge,dry:true"
