@@ -1,23 +1,60 @@
 'use strict'
-// Follows the cluster's patterns, and takes each of Seneca's messages to a local or remote action.
+// Takes each of Seneca's messages to its local or remote action, or refuses it.
 
-const { setTimeout: sleep } = require('node:timers/promises')
 const { OutgoingCall } = require('./calls')
 const { currentCall } = require('./context')
 const { refused } = require('./errors')
-const { clientBehind, isBuiltIn, isMarkedLocal } = require('./seneca-internals')
+const { timeLeft } = require('./seneca-directory')
+const { isBuiltIn, isForStore, isMarkedLocal } = require('./seneca-internals')
 const { errorForSeneca, reviveEntities } = require('./seneca-values')
-const { Deadline, Waiters, notSent } = require('./waiting')
 
-const OBSERVED = 'seneca/observe/'
-// How often to ask a joining agent whether its join is overdue.
-const JOIN_CHECK_MS = 250
-const NOT_JOINED =
-  "this member hasn't joined its cluster, so messages and priors go to the actions that it knows, " +
-  "and may miss other members' actions; check `seeds` and the network"
+/** @typedef {InstanceType<typeof import('./seneca-patterns').Pattern>} Pattern */
+/** @typedef {InstanceType<typeof import('./seneca-internals').Internals>} Internals */
+/** @typedef {InstanceType<typeof import('./seneca-routes').Routes>} Routes */
+/** @typedef {InstanceType<typeof import('./seneca-directory').Directory>} Directory */
+/** @typedef {any} Seneca An instance or a delegate, which have no types. */
+/** @typedef {any} Fields The fields of a message, of its `meta`, or of a request. */
+/** @typedef {Record<string, any>} Action One of Seneca's action definitions. */
+/** @typedef {{ seneca: Seneca, msg: Fields, meta: Fields, reply: (...args: any[]) => void }} Message */
+/** @typedef {{ remote?: Pattern, skip?: Pattern[] }} Target */
+
+/**
+ * What restricts a message that came from another member, or that a gateway has checked.
+ * @typedef {object} Route
+ * @property {Pattern} chosen The pattern that the agent has chosen, or the gateway has judged.
+ * @property {Pattern[]} passed The patterns that have had their turn.
+ * @property {string[]} [patternKeys] The keys that aren't data, if the message has any data.
+ * @property {Fields} received
+ * @property {string} [entry] For a checked message, the pattern of the action that `find` gave.
+ * @property {(key: string) => boolean} isData
+ * @property {(pattern: Pattern) => boolean} needsData
+ */
+
+/**
+ * What the router and the directory need from their member.
+ * @typedef {object} Member
+ * @property {Pattern[]} pins
+ * @property {InstanceType<typeof import('./calls').Calls>} calls
+ * @property {{ pins: Pattern[] }[]} wraps
+ * @property {(request: string, call: OutgoingCall, msg: Fields, meta: Fields, fields: Fields) => Promise<unknown>} send
+ * @property {InstanceType<typeof import('./agent').Agent>} agent
+ * @property {boolean} hasAgent
+ * @property {Error | undefined} problem
+ * @property {boolean} isClosing
+ * @property {boolean} isClosed
+ */
+
 const BLOCKED_BY_DATA =
   "a hook has rewritten a message, whose prior depends on a key that is also in its caller's " +
   'data; send the new message with this.act() instead'
+const NO_STORE =
+  'no store has taken this message for an entity; load a store in this process, or start the ' +
+  "member that has it, and check that its pin includes the store's actions"
+const NOT_CHECKED =
+  'this message was checked with seneca.find(), as a gateway does, but would now run another ' +
+  "action; send it again, and if that fails too, declare a client with that action's own pattern"
+// The message that a delegate was made for, after the application has checked it with `find`.
+const CHECKED = Symbol('checked')
 // The incoming call of a Seneca delegate, which the delegates of its nested messages inherit.
 const INCOMING = Symbol('incoming')
 
@@ -29,294 +66,293 @@ class Router {
   #internals
   #routes
   #member
-  // Whether the cluster's patterns have arrived, or are no longer waited for. Until then, every
-  // message is held, because another member may have a more specific action.
-  #knowsCluster = false
-  #silenceTimer
-  // During the `wait` period, messages without any action are held too.
-  #isInWaitPeriod = true
-  #waitTimer
-  // The patterns that the cluster offers, by the agent's spelling.
-  #parsed = new Map()
-  #observed = new Set()
-  // The actions that override a remote one, and whose priors have been checked.
-  #checked = new WeakSet()
-  #held = new Waiters()
-  #heldCount = 0
-  #refreshing = false
-  #isStale = false
-  #startedAt = Date.now()
+  #directory
 
-  constructor(seneca, internals, routes, member) {
+  /**
+   * @param {Seneca} seneca
+   * @param {Internals} internals
+   * @param {Routes} routes
+   * @param {Member} member
+   * @param {Directory} directory
+   */
+  constructor(seneca, internals, routes, member, directory) {
     this.#seneca = seneca
     this.#internals = internals
     this.#routes = routes
     this.#member = member
-  }
-
-  get hasHeldMessages() {
-    return this.#heldCount > 0
-  }
-
-  /** Has the held messages check whether they still need to wait. */
-  wake() {
-    this.#held.wakeAll()
-  }
-
-  /** Stops waiting for the cluster if a new agent is silent for this long. */
-  expectAnswerWithin(ms) {
-    this.#silenceTimer = setTimeout(() => this.#doWithoutCluster(), ms).unref()
-  }
-
-  beginWait() {
-    this.#isInWaitPeriod = true
-  }
-
-  endWaitIn(ms) {
-    this.#waitTimer = setTimeout(() => this.#endWait(), ms).unref()
-  }
-
-  stopTimers() {
-    clearTimeout(this.#waitTimer)
-    clearTimeout(this.#silenceTimer)
-  }
-
-  /** Reads a pattern in the agent's spelling. */
-  parse(text) {
-    return this.#parsed.get(text) ?? this.#internals.parse(text)
+    this.#directory = directory
   }
 
   /**
-   * Reads the actions of other members, and reads them again if an event arrives in the meantime.
+   * The action for a message: the `local` one, unless another member's may be more specific.
+   * @param {Seneca} seneca
+   * @param {Fields} msg
+   * @param {Action | undefined} local
    */
-  async refresh() {
-    this.#isStale = true
-    if (this.#refreshing) return
-    this.#refreshing = true
-    try {
-      while (this.#isStale && !this.#member.isClosed) {
-        this.#isStale = false
-        // `start` must not wait for the seeds, and events report the actions that arrive later.
-        const { services, joining = false } = await this.#member.agent.request('services', {
-          partial: true,
-        })
-        const { found } = await this.#member.agent.request('find', { prefix: OBSERVED, partial: true })
-        // A stopping agent no longer lists all actions, but their calls can wait for the next one.
-        const { health, overdue } = await this.#member.agent.request('health')
-        if (health === 'leaving' || health === 'stopped') return
-        const texts = services.flatMap((service) => service.patterns)
-        // Other processes that share a restarted agent may not have offered their actions yet.
-        const isComplete = !joining && !this.#isInWaitPeriod
-        this.#routes.setOffered(this.#parseAll(texts), { isComplete })
-        if (isComplete) this.#observed.clear()
-        for (const { key } of found) this.#observed.add(key.slice(OBSERVED.length))
-        if (!joining) this.#knowsCluster = true
-        else if (overdue) this.#doWithoutCluster()
-        else this.#silenceTimer.refresh()
-        this.#held.wakeAll()
-      }
-    } catch (error) {
-      // `#setUp` reads them again after an agent restart.
-      if (this.#member.hasAgent && !this.#member.isClosed && error.code !== 'stopped')
-        this.#seneca.log.warn(`cannot read remote actions: ${error.message}`)
-    } finally {
-      this.#refreshing = false
-    }
-  }
-
-  #parseAll(texts) {
-    const before = this.#parsed
-    this.#parsed = new Map()
-    for (const text of new Set(texts)) {
-      try {
-        this.#parsed.set(text, before.get(text) ?? this.#internals.parse(text))
-      } catch (error) {
-        this.#seneca.log.warn(`ignoring the pattern ${text} of another member: ${error.message}`)
-      }
-    }
-    return [...this.#parsed.values()]
-  }
-
-  async pollJoin(agent) {
-    while (!this.#knowsCluster && !agent.problem) {
-      await sleep(JOIN_CHECK_MS, undefined, { ref: false })
-      await this.refresh()
-    }
-  }
-
-  #doWithoutCluster() {
-    if (this.#knowsCluster) return
-    this.#seneca.log.warn(NOT_JOINED)
-    this.#knowsCluster = true
-    this.#held.wakeAll()
-  }
-
-  #endWait() {
-    this.#isInWaitPeriod = false
-    this.#held.wakeAll()
-    this.refresh()
-  }
-
-  // Routing. A `message` consists of Seneca's `msg`, `meta` and `reply`, and the delegate `seneca`.
-
-  /** The action for a message: the `local` one, unless another member's may be more specific. */
   choose(seneca, msg, local) {
     if (Object.hasOwn(seneca, INCOMING))
       return this.#routes.actionFor(seneca[INCOMING].route, msg, local)
-    // In a nested call, it may be the caller's data that matches one of Seneca's own actions.
-    if (staysLocal(seneca, msg, !isNested(seneca) && local?.pattern && local.raw)) return local
-    const declared = this.#internals.declaredPins(msg)
-    const action = declared.length > 0 ? local : this.#chooseUndeclared(msg, local)
-    if (!action || this.#isUnambiguous(action, msg, { local, declared })) return action
-    // @seneca/gateway allows a message by `msgcanon`. Not even a catch-all entry matches `null`.
-    return { ...action, msgcanon: null }
+    const action = this.#staysLocal(seneca, msg, local) ? local : this.#chooseAnywhere(msg, local)
+    const isAsChecked =
+      !Object.hasOwn(seneca, CHECKED) || action?.pattern === seneca[CHECKED].route.entry
+    if (!action || isAsChecked) return action
+    return this.#define(action, () => Promise.reject(refused('act_not_found', NOT_CHECKED)))
   }
 
-  #chooseUndeclared(msg, local) {
+  /**
+   * Answers the application's `find`. @seneca/gateway allows a message by the `msgcanon` of that
+   * `action`, and sends it later. `bind` makes the delegate that holds the message to this answer.
+   * @param {Seneca} seneca
+   * @param {Fields} msg
+   * @param {Action | undefined} local
+   */
+  inspect(seneca, msg, local) {
+    if (this.#staysLocal(seneca, msg, local)) return { action: local }
+    const action = this.#chooseAnywhere(msg, local)
+    if (!action) return { action }
+    if (this.#routes.matchesAbsent(msg)) this.#directory.refresh()
+    const declared = this.#internals.declaredPins(msg)
+    const chosen =
+      !this.#directory.awaitsCluster && this.#routes.judgedBy(action, msg, { local, declared })
+    // Not even a catch-all entry of the allow list matches `null`.
+    if (!chosen) return { action: { ...action, msgcanon: null } }
+    const patternKeys = Object.keys(chosen.fields)
+    const route = { chosen, passed: [], patternKeys, entry: action.pattern }
+    const bind = () => {
+      const sender = seneca.delegate()
+      return Object.assign(sender, { [CHECKED]: { sender, received: msg, route } })
+    }
+    const isDescribed = action === local && chosen.name === action.pattern
+    return { action: isDescribed ? action : { ...action, msgcanon: { ...chosen.fields } }, bind }
+  }
+
+  /**
+   * @param {Seneca} seneca
+   * @param {Fields} msg
+   * @param {Action | undefined} local
+   */
+  #staysLocal(seneca, msg, local) {
+    // In a nested call, it may be the caller's data that matches one of Seneca's own actions.
+    return staysLocal(seneca, msg, !isNested(seneca) && local?.pattern && local.raw)
+  }
+
+  /**
+   * @param {Fields} msg
+   * @param {Action | undefined} local
+   * @returns {Action | undefined}
+   */
+  #chooseAnywhere(msg, local) {
+    if (this.#internals.declaredPins(msg).length > 0) return local
     const remote = this.#routes.remoteFor(msg, local)
     if (!remote && local?.pattern && isBuiltIn(local.raw) && hasOnlyKeysOf(msg, local.raw))
       return local
-    if (local && !remote) this.#warnIfDiverted(local)
-    const isUndecided = local ? this.#awaitsCluster : !this.#knowsCluster || this.#isInWaitPeriod
+    const isUndecided = local ? this.#directory.awaitsCluster : !this.#directory.isSettled
     if (!remote && !isUndecided) return local
     const like = remote ? { pattern: remote.name } : (local ?? { pattern: '' })
-    const route = (message) => failOnError(this.#route(local, message), message)
-    return { ...this.#internals.define(like, route), msgcanon: remote && { ...remote.fields } }
+    return this.#define(like, (message) => this.#route(local, message))
   }
 
-  /** Whether the actions that a message can reach are known, and are all versions of this one. */
-  #isUnambiguous(action, msg, matches) {
-    const pattern = this.#routes.patternOf(action)
-    if (!pattern || this.#awaitsCluster) return false
-    const mayBeHeld = this.#awaitsOffers && clientBehind(action)?.pattern === action.pattern
-    if (mayBeHeld && !this.#routes.clientRouteFor(pattern, msg).remote) return false
-    return this.#routes.staysWithin(pattern, msg, matches)
+  /**
+   * @param {Action} like
+   * @param {(message: Message) => Promise<unknown>} run
+   */
+  #define(like, run) {
+    const { pattern, plugin } = like
+    const start = (/** @type {Message} */ message) => failOnError(run(message), message)
+    return this.#internals.define({ pattern, plugin }, start)
   }
 
-  get #awaitsCluster() {
-    return !this.#knowsCluster && !this.#member.problem && !this.#member.isClosed
-  }
-
-  get #awaitsOffers() {
-    return this.#isInWaitPeriod && !this.#member.problem && !this.#member.isClosed
-  }
-
+  /**
+   * @param {Action | undefined} local
+   * @param {Message} message
+   */
   async #route(local, message) {
-    const withdrawn = []
-    const find = () => this.#routes.remoteFor(message.msg, local, withdrawn)
-    const isMissing = () => !(local ??= this.#internals.findLocal(message.msg)) && !find()
-    const mustWait = () => (isMissing() && this.#awaitsOffers) || this.#awaitsCluster
-    for (;;) {
+    const route = this.#continuedRoute(message)
+    const find = (/** @type {Pattern[]} */ gone) => this.#routes.remoteFor(message.msg, local, gone)
+    const isForwarded = await this.#forwardToBest(message, route, async (gone) => {
+      const isMissing = () => !(local ??= this.#internals.findLocal(message.msg)) && !find(gone)
+      const mustWait = () =>
+        (isMissing() && this.#directory.awaitsOffers) || this.#directory.awaitsCluster
       if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: Boolean(local) })
-      const remote = find()
-      if (!remote) break
-      this.#internals.rename(message, remote.name)
-      this.#warnIfWrapped(remote, message.msg)
-      try {
-        return await this.#forward(remote, message)
-      } catch (error) {
-        if (error.code !== 'act_not_found' || !error.notRun) throw error
-        withdrawn.push(remote)
-      }
-    }
+      const remote = find(gone)
+      if (remote) this.#internals.rename(message, remote.name)
+      return { remote }
+    })
+    if (isForwarded) return
     if (!local && this.#member.problem) throw this.#member.problem
+    if (local && route?.entry !== undefined && local.pattern !== route.entry)
+      throw refused('act_not_found', NOT_CHECKED)
     this.#internals.runLocally(local, message, Math.max(timeLeft(message.meta), 1))
   }
 
-  /** Sends a message that Seneca has routed to a client of our type. It never runs here. */
+  /**
+   * Sends a message that Seneca has routed to a client of our type. It never runs here.
+   * @param {Pattern} pin
+   * @param {Message} message
+   */
   async sendForClient(pin, message) {
     const route = this.#continuedRoute(message)
-    const find = () => this.#routes.clientRouteFor(pin, message.msg, route)
-    const mustWait = () => this.#awaitsCluster || (this.#awaitsOffers && !find().remote)
-    if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: false })
-    const { remote, skip } = find()
-    if (remote) return this.#forward(remote, message, { skip, route })
+    const isForwarded = await this.#forwardToBest(message, route, async (gone) => {
+      const find = () => this.#routes.clientRouteFor(pin, message.msg, { route, gone })
+      const mustWait = () =>
+        this.#directory.awaitsCluster || (this.#directory.awaitsOffers && !find().remote)
+      if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: false })
+      return find()
+    })
+    if (isForwarded) return
     const text = `no other member has an action for this message under the pin ${pin.name}`
     throw this.#member.problem ?? refused('act_not_found', text)
   }
 
-  /** Runs the remote action, if any, that the `last` action in a chain of local priors overrides. */
+  /**
+   * Runs the remote action, if any, that the `last` action in a chain of local priors overrides.
+   * @param {Pattern} last
+   * @param {Message} message
+   * @param {{ isStrict: boolean }} options
+   */
   passOn(last, message, { isStrict }) {
-    const { seneca, msg, meta, reply } = message
-    const nothing = meta.dflt ? { ...meta.dflt } : null
-    if (staysLocal(seneca, msg, last.name && last.fields)) return reply(null, nothing)
+    const { seneca, msg, meta } = message
+    if (staysLocal(seneca, msg, last.name && last.fields)) return endChain(message)
     const route = this.#continuedRoute(message)
     // Under a declared pin, there are only the priors that Seneca knows.
-    const applies = (pin) => pin.isRelatedTo(last) && (pin.covers(last) || !route?.needsData(pin))
-    if (this.#internals.declaredPins(msg).some(applies)) return reply(null, nothing)
-    const passOn = async () => {
-      const find = () => this.#routes.priorFor(last, msg, { isStrict, route })
+    const applies = (/** @type {Pattern} */ pin) =>
+      pin.isRelatedTo(last) && (pin.covers(last) || !route?.needsData(pin))
+    if (this.#internals.declaredPins(msg).some(applies)) return endChain(message)
+    const forwarding = this.#forwardToBest(message, route, async (gone) => {
+      const find = () => this.#routes.priorFor(last, msg, { isStrict, route, gone })
       // A client's hook is probably there for an action whose provider may still be starting.
       const expectsPrior = !meta.fatal && this.#member.pins.length === 0
-      const isMissing = () => expectsPrior && this.#awaitsOffers && !this.#member.isClosing && !find().prior
-      const mustWait = () => this.#awaitsCluster || isMissing()
+      const isMissing = () =>
+        expectsPrior && this.#directory.awaitsOffers && !this.#member.isClosing && !find().remote
+      const mustWait = () => this.#directory.awaitsCluster || isMissing()
       if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: true })
-      const { prior, skip, isBlocked } = find()
-      if (isBlocked) throw refused('invalid_message', BLOCKED_BY_DATA)
-      if (prior) await this.#forward(prior, message, { skip, route })
-      else process.nextTick(reply, null, nothing)
-    }
-    failOnError(passOn(), message)
+      const target = find()
+      if (target.isBlocked) throw refused('invalid_message', BLOCKED_BY_DATA)
+      return target
+    })
+    const end = () => process.nextTick(endChain, message)
+    failOnError(forwarding.then((isForwarded) => isForwarded || end()), message)
   }
 
-  async #holdWhile(mustWait, { seneca, meta }, { hasFallback }) {
-    if (this.#member.calls.isDraining && !seneca[INCOMING] && !currentCall() && !this.#awaitsCluster)
-      throw refused('stopped', 'this member was closed')
-    // A timeout during a plugin's `init` would end the process.
-    const mayGoAhead = () => hasFallback && (meta.fatal || !this.#awaitsCluster)
-    const halfTime = new Deadline(this.#startedAt + meta.timeout / 2 - Date.now())
-    const deadline = new Deadline(timeLeft(meta))
-    const release = this.#member.calls.hold()
-    this.#heldCount++
-    try {
-      while (mustWait()) {
-        if (await this.#held.wait(mayGoAhead() ? halfTime : deadline)) continue
-        if (!mayGoAhead()) throw notSent()
-        if (this.#awaitsCluster) this.#seneca.log.warn(NOT_JOINED)
-        return
-      }
-    } finally {
-      // By then, the message is on its way.
-      setImmediate(() => {
-        this.#heldCount--
-        release()
+  /**
+   * Lets a message `proceed` from a `hook` to its more general local `prior`, unless another
+   * member's action lies between them. Going there instead could skip a local guard.
+   * @param {Pattern} hook
+   * @param {Message} message
+   * @param {Pattern} prior
+   * @param {() => void} proceed
+   */
+  guardPrior(hook, message, prior, proceed) {
+    const { seneca, msg } = message
+    const between = () =>
+      this.#routes.remoteBetween(hook, prior, msg, this.#continuedRoute(message))
+    if (staysLocal(seneca, msg, hook.name && hook.fields) || !between()) return proceed()
+    // That action may be an absent one that has since been retired.
+    const decided = this.#directory.refresh().then(() => {
+      const remote = between()
+      if (!remote) return proceed()
+      throw refused(
+        'invalid_message',
+        `the prior of ${hook.name} is the local action ${prior.name}, which would hide another ` +
+          `member's ${remote.name}; call client({ type: 'grapevine', pin: '${remote.name}' }) ` +
+          `just before you add ${hook.name}`,
+      )
+    })
+    failOnError(decided, message)
+  }
+
+  /**
+   * Forwards a message to what `find` returns, and resolves to false if that is nothing. If the
+   * agent says that a pattern is neither offered nor absent, `find` is asked again without it.
+   * @param {Message} message
+   * @param {Route | undefined} route
+   * @param {(gone: Pattern[]) => Promise<Target>} find
+   */
+  async #forwardToBest(message, route, find) {
+    /** @type {Pattern[]} */
+    const gone = []
+    const findPermitted = async () => {
+      const target = await find(gone)
+      if (target.remote) this.#checkWraps(target.remote, message)
+      if (target.remote && route && !this.#isAsChecked(target.remote, route))
+        throw refused('act_not_found', NOT_CHECKED)
+      return target
+    }
+    for (;;) {
+      const { remote, skip } = await findPermitted().catch((error) => {
+        // No event announces the end of an absence, so don't refuse because of one that is over.
+        if (!this.#routes.matchesAbsent(message.msg)) throw error
+        return this.#directory.refresh().then(findPermitted)
       })
+      if (!remote) return false
+      try {
+        await this.#forward(remote, message, { skip, route })
+        return true
+      } catch (/** @type {any} */ error) {
+        const isGone = error.code === 'act_not_found' && error.notRun && !error.details?.absent
+        // A new agent can't know what was absent before it started.
+        if (!isGone || this.#routes.isUnconfirmed(remote)) throw error
+        gone.push(remote)
+        this.#directory.refresh()
+      }
     }
   }
 
-  #warnIfDiverted(action) {
-    if (!this.#routes.overrides(action) || this.#checked.has(action)) return
-    this.#checked.add(action)
-    const prior = this.#internals.generalPriorOf(action)
-    if (!prior) return
-    this.#seneca.log.warn(
-      `the prior of ${action.pattern} is the local action ${prior.pattern}, not the other member's ` +
-        'action that it overrides; to reach that one, add it with strict$: { add: true }',
-    )
-  }
-
-  #warnIfWrapped(remote, msg) {
-    for (const pin of this.#member.wrapped) {
-      if (!pin.matches(msg)) continue
-      this.#member.wrapped.delete(pin)
-      this.#seneca.log.warn(
-        `wrap('${pin.name}') only covers local actions, so messages for ${remote.name} skip it on ` +
-          `their way to another member; call client({ type: 'grapevine', pin: '${pin.name}' }) ` +
-          'before it, or wrap the action where it runs',
+  /**
+   * Refuses to send a message to a `remote` action past a wrapper that is meant for it.
+   * @param {Pattern} remote
+   * @param {Message} message
+   */
+  #checkWraps(remote, { seneca, msg }) {
+    for (const wrap of this.#member.wraps) {
+      const pin = wrap.pins.find((it) => it.matches(msg) && it.isRelatedTo(remote))
+      if (!pin || this.#internals.hasPassed(wrap, seneca)) continue
+      throw refused(
+        'invalid_message',
+        `this message for another member's ${remote.name} would skip wrap('${pin.name}'); call ` +
+          `client({ type: 'grapevine', pin: '${pin.name}' }) and your other clients before the wrap`,
       )
     }
   }
 
-  /** Has another member run `pattern` or a more specific one, and replies with the result. */
-  async #forward(pattern, { seneca, msg, meta, reply }, { skip, route } = {}) {
-    const request = this.#observed.has(pattern.name) ? 'tell_all' : 'act'
+  /**
+   * Whether a message that a gateway may have checked can go to a `remote` action: the one that was
+   * judged, a prior of it, or one that a hook has chosen without the help of the request's fields.
+   * @param {Pattern} remote
+   * @param {Route} route
+   */
+  #isAsChecked(remote, { entry, chosen, received, needsData }) {
+    if (entry === undefined || remote.name === chosen.name) return true
+    if (remote.covers(chosen)) return this.#routes.isLocal(chosen)
+    return !remote.matches(received) && !needsData(remote)
+  }
+
+  /**
+   * @param {() => boolean} mustWait
+   * @param {Message} message
+   * @param {{ hasFallback: boolean }} options
+   */
+  #holdWhile(mustWait, { seneca, meta }, { hasFallback }) {
+    return this.#directory.holdWhile(mustWait, meta, { hasFallback, isNested: isNested(seneca) })
+  }
+
+  /**
+   * Has another member run `pattern` or a more specific one, and replies with the result.
+   * @param {Pattern} pattern
+   * @param {Message} message
+   * @param {{ skip?: Pattern[], route?: Route }} options
+   */
+  async #forward(pattern, { seneca, msg, meta, reply }, { skip, route }) {
+    const request = this.#directory.isObserved(pattern) ? 'tell_all' : 'act'
     if (request === 'tell_all') {
       // Every matching observer gets the message, but no other action that its data matches.
-      const isUnrelated = (other) => !this.#observed.has(other.name) && !other.covers(pattern)
+      const isUnrelated = (/** @type {Pattern} */ other) =>
+        !this.#directory.isObserved(other) && !other.covers(pattern)
       skip = [...(skip ?? []), ...this.#routes.offeredFor(msg).filter(isUnrelated)]
     }
     const call = new OutgoingCall({
       timeout: timeLeft(meta),
+      signal: undefined,
       parent: parentOf(seneca),
       detached: Boolean(msg.detached$),
     })
@@ -326,22 +362,44 @@ class Router {
       transaction: String(meta.tx),
       ...(route?.patternKeys && keepData(seneca.util.clean(msg), pattern, route)),
     }
-    const result = await this.#member.calls.send(call, () => this.#member.send(request, call, msg, meta, fields))
+    const send = () => this.#member.send(request, call, msg, meta, fields)
+    const result = await this.#member.calls.send(call, send)
     process.nextTick(reply, null, reviveEntities(this.#seneca, result, msg.ent))
   }
 
-  /** What restricts a message that continues an incoming call as a prior, if it does. */
+  /**
+   * What restricts a message that is a checked one, or continues one or an incoming call.
+   * @param {Message} message
+   * @returns {Route | undefined}
+   */
   #continuedRoute({ seneca }) {
-    const { sender, received, route } = seneca[INCOMING] ?? {}
-    if (!sender || !this.#internals.isPriorChain(sender, seneca)) return undefined
+    const origin = [seneca[CHECKED], seneca[INCOMING]].find(
+      (it) => it?.sender && this.#internals.isPriorChain(it.sender, seneca),
+    )
+    if (!origin) return undefined
+    const { received, route } = origin
     // Go by the key, because a value that a hook has changed may only have been cleaned up.
-    const isData = (key) => route.patternKeys?.includes(key) === false && key in received
-    const needsData = ({ pairs }) => pairs.some(({ key }) => isData(key))
-    return { ...route, isData, needsData }
+    const isData = (/** @type {string} */ key) =>
+      route.patternKeys?.includes(key) === false && key in received
+    const needsData = (/** @type {Pattern} */ { fields }) => Object.keys(fields).some(isData)
+    return { ...route, received, isData, needsData }
   }
 }
 
-/** The incoming call on whose behalf a message is sent, if any. */
+/**
+ * Answers a prior that has no action. The empty result would look like a store's success.
+ * @param {Message} message
+ */
+function endChain({ msg, meta, reply }) {
+  if (meta.dflt) reply(null, { ...meta.dflt })
+  else if (isForStore(msg)) reply(errorForSeneca(refused('act_not_found', NO_STORE)))
+  else reply(null, null)
+}
+
+/**
+ * The incoming call on whose behalf a message is sent, if any.
+ * @param {Seneca} seneca
+ */
 function parentOf(seneca) {
   const call = seneca[INCOMING]?.call
   if (!call) return currentCall()
@@ -351,39 +409,52 @@ function parentOf(seneca) {
 /**
  * Whether a message must run in this process, and without waiting for the cluster. The `pattern` of
  * its local action, if any, says more about that than its own fields, which may come from a caller.
+ * @param {Seneca} seneca
+ * @param {Fields} msg
+ * @param {any} pattern
  */
 function staysLocal(seneca, msg, pattern) {
   if (isMarkedLocal(seneca, msg)) return true
   return pattern ? isBuiltIn(pattern) : isBuiltIn(msg) && !isNested(seneca)
 }
 
+/**
+ * @param {Fields} msg
+ * @param {Fields} fields
+ */
 function hasOnlyKeysOf(msg, fields) {
   return Object.keys(msg).every((key) => key.endsWith('$') || key in fields)
 }
 
+/** @param {Seneca} seneca */
 function isNested(seneca) {
   return Boolean(seneca[INCOMING] ?? currentCall())
 }
 
-/** Splits a message for the `next` pattern, so that the data of an incoming call remains data. */
-function keepData(msg, next, { patternKeys, isData }) {
+/**
+ * Splits a message for the `next` pattern, so that the data of an incoming call remains data.
+ * @param {Fields} msg
+ * @param {Pattern} next
+ * @param {Route} route
+ */
+function keepData(msg, next, { patternKeys = [], isData }) {
   // A hook may have added a key in order to choose the next action.
   const added = Object.keys(next.fields).filter((key) => !isData(key))
   const named = [...patternKeys, ...added].map((key) => [key, msg[key]])
   return { message: Object.fromEntries(named), data: msg }
 }
 
+/** @param {Pattern[]} patterns */
 function distinct(patterns) {
   return [...new Map(patterns.map((pattern) => [pattern.name, pattern])).values()]
 }
 
+/**
+ * @param {Promise<unknown>} promise
+ * @param {Message} message
+ */
 function failOnError(promise, { reply }) {
   promise.catch((error) => process.nextTick(reply, errorForSeneca(error)))
 }
 
-/** The remaining time of a call, in milliseconds. */
-function timeLeft({ start, timeout }) {
-  return start + timeout - Date.now()
-}
-
-module.exports = { INCOMING, OBSERVED, Router, failOnError, timedOut }
+module.exports = { INCOMING, Router, failOnError, timedOut }

@@ -56,8 +56,8 @@ for (const agent of ['dedicated', 'shared']) {
     const everyone = []
     const start = async (patterns) => {
       const owner = { patterns, instance: seneca(), plain: seneca(), marker: `app:marker${everyone.length}` }
-      // It can only know of the members that have run at the same time.
-      owner.seen = members.flatMap((other) => other.patterns)
+      // It can only know of the members that have run at the same time as its agent.
+      owner.seen = (agent === 'shared' ? everyone : members).flatMap((other) => other.patterns)
       for (const other of members) other.seen.push(...patterns)
       const early = patterns.filter(() => random() < 0.5)
       const late = patterns.filter((it) => !early.includes(it))
@@ -77,7 +77,7 @@ for (const agent of ['dedicated', 'shared']) {
       const { runs: found, code } = await trace(caller.instance, msg)
       const shown = `${nameOf(msg)} ran ${found.map(({ pattern }) => nameOf(pattern)).join(' > ')}`
       assert.equal(new Set(found.map(({ pattern }) => pattern)).size, found.length, shown)
-      let next = best(offered, msg)
+      let next = best([...caller.patterns, ...caller.seen], msg)
       if (!next || includes(caller.patterns, next)) {
         next = alone.runs[0]?.pattern
         if (!next) return assert.deepEqual([found.length, code], [0, 'act_not_found'], shown)
@@ -89,8 +89,13 @@ for (const agent of ['dedicated', 'shared']) {
         const isNext = ({ pattern }) => pattern === nameOf(next)
         const action = Object.values(owner.plain.private$.actdef).findLast(isNext)
         const { runs: chain } = await trace(owner.plain, { ...msg, prior$: action.id })
-        for (const { pattern } of chain) assert(found.shift()?.pattern === pattern, shown)
         const notReplicated = owner.seen.filter((it) => !includes(owner.patterns, it))
+        for (const [index, { pattern }] of chain.entries()) {
+          assert(found.shift()?.pattern === pattern, shown)
+          const prior = chain[index + 1]?.pattern
+          const isDiverted = prior && best([prior, ...notReplicated], pattern) !== prior
+          if (isDiverted) return assert.deepEqual([found.length, code], [0, 'invalid_message'], shown)
+        }
         next = best(notReplicated, chain.at(-1).pattern)
       }
       assert.deepEqual([found.length, code], [0, next ? 'act_not_found' : undefined], shown)
@@ -133,12 +138,14 @@ for (const agent of ['dedicated', 'shared']) {
     const plain = seneca({ 'role:transport,hook:client,type:grapevine': () => ({ send }) })
     const { instance } = await member(place)
     const pins = []
+    const wraps = []
     let runs
     for (const [index, pattern] of drawPatterns(5).entries()) {
       const method = oneOf(['client', 'client', 'add', 'add', 'wrap'])
       if (method === 'client') pins.push(pattern)
+      if (method === 'wrap') wraps.push({ index, pattern })
       function record(msg, reply) {
-        runs.push(index)
+        runs.push({ index, pattern: this.private$.act.def.raw })
         this.prior(msg, reply)
       }
       for (const it of [plain, instance]) {
@@ -154,8 +161,23 @@ for (const agent of ['dedicated', 'shared']) {
       return { result: await act(caller, msg).catch(() => 'error'), runs }
     }
     const messages = apps.flatMap((app) => [0, 1, 2, 3, 4, 5].map(() => draw(app, ['x', 'x', 'y', ''])))
-    for (const msg of messages.filter((it) => best(pins, it)))
-      assert.deepEqual(await trace(instance, msg), await trace(plain, msg), nameOf(msg))
+    let results = 0
+    for (const msg of messages.filter((it) => best(pins, it))) {
+      const expected = await trace(plain, msg)
+      // Unlike plain Seneca, the plugin refuses to skip a wrapper or to divert a prior.
+      const isSkipped = ({ index, pattern }) => route([pattern], msg) && !expected.runs.some((run) => run.index === index)
+      const isDiverted = ({ pattern }, index) => {
+        const prior = expected.runs[index + 1]?.pattern
+        return prior && nameOf(prior) !== nameOf(pattern) && nameOf(best([...remote, prior], pattern)) !== nameOf(prior)
+      }
+      // Such a chain ends without reaching a client.
+      const diverted = expected.result === null ? expected.runs.findIndex(isDiverted) : -1
+      if (diverted >= 0) Object.assign(expected, { result: 'error', runs: expected.runs.slice(0, diverted + 1) })
+      else if (expected.result !== null && wraps.some(isSkipped)) expected.result = 'error'
+      if (Array.isArray(expected.result)) results++
+      assert.deepEqual(await trace(instance, msg), expected, nameOf(msg))
+    }
+    assert(results > 10)
   })
 
   const skip = SENECA === 'seneca-3.27' && "@seneca/gateway doesn't load with this version's defaults"
@@ -284,6 +306,8 @@ for (const agent of ['dedicated', 'shared']) {
       // This much data may select a more specific version.
       const version = oneOf([{}, { w: 3 }])
       const data = { ...version, ...oneOf(lures), ...oneOf(lures) }
+      if (data.local$) await fails(node.act(msg, data), 'invalid_message')
+      delete data.local$
       const expected = await trace(() => act(plain, { ...msg, ...version }))
       assert.deepEqual(await trace(() => node.act(msg, data)), expected, nameOf({ ...msg, ...data }))
     }
@@ -370,24 +394,14 @@ test('an action that is more general than one of two pins stays private', async 
   assert.deepEqual(await client.act('role:p,cmd:x,y:1,z:1'), ['general'])
 })
 
-test('unpinned hooks override a remote action, and fail once it has gone', async () => {
+test('unpinned hooks override a remote action, and fail while it is absent', async () => {
   const server = await member({ pin: 'role:db' }, { 'role:db,cmd:save': () => ['saved'] })
   const client = await member({ seeds: [server.addr], wait: 0 })
   let runs = 0
-  for (const pattern of ['role:db', 'role:db,cmd:save']) hook(client.instance, pattern, () => runs++)
+  for (const pattern of ['role:db,cmd:save', 'role:db,cmd:save']) hook(client.instance, pattern, () => runs++)
   assert.deepEqual([await client.act('role:db,cmd:save'), runs], [['saved'], 2])
   await close(server.instance)
   await fails(client.act('role:db,cmd:save'), 'act_not_found')
-})
-
-test('a wrapper that a remote action skips causes one warning', async () => {
-  const { client } = await pair('role:mail', { 'role:mail,cmd:send': () => ['sent'] })
-  const warnings = []
-  client.instance.log.warn = (text) => warnings.push(text)
-  client.instance.wrap('role:mail', assert.fail)
-  for (let i = 0; i < 3; i++) assert.deepEqual(await client.act('role:mail,cmd:send'), ['sent'])
-  assert.equal(warnings.length, 1)
-  assert.match(warnings[0], /client\({ type: 'grapevine', pin: 'role:mail' }\)/)
 })
 
 test('a handler gets the transaction ID and a message that it can clone', async () => {
@@ -405,16 +419,11 @@ test("an error keeps its name, a numeric code, and the details of Seneca's `fail
     assert.deepEqual(await client.act(msg).catch(summary), await server.act(msg).catch(summary))
 })
 
-test('a hook that hides a remote action behind a local prior causes a warning, unless it is strict', async () => {
-  const { client } = await pair('role:db', { 'role:db,cmd:a': () => ['remote'], 'role:db,cmd:b': () => ['remote'] })
-  await client.act('role:db,cmd:b')
-  const warnings = []
-  client.instance.log.warn = (text) => warnings.push(text)
+test('a message is routed by the JSON of its fields', async () => {
+  const { client } = await pair('role:db', { 'role:db,cmd:a': () => ['remote'] })
+  await client.act('role:db,cmd:a')
   client.instance.add('role:db', (_, reply) => reply(['local']))
   assert.deepEqual(await client.act({ role: 'db', cmd: { toJSON: () => 'a' } }), ['remote'])
-  for (const pattern of ['role:db,cmd:a', 'role:db,cmd:b,strict$:{add:true}']) hook(client.instance, pattern, () => {})
-  assert.deepEqual([await client.act('role:db,cmd:a'), await client.act('role:db,cmd:b')], [['local'], ['remote']])
-  assert.equal(warnings.length, 1)
 })
 
 test('at startup, a hook waits for its provider, and a message for its plugin', async () => {

@@ -2,7 +2,7 @@
 // Helpers for the tests of the Seneca plugin. They use Seneca 3.38, unless SENECA is seneca-3.27 or seneca-4.
 
 const assert = require('node:assert/strict')
-const { spawn } = require('node:child_process')
+const { execFile, spawn } = require('node:child_process')
 const { createSocket } = require('node:dgram')
 const { once } = require('node:events')
 const { mkdtempSync, rmSync } = require('node:fs')
@@ -13,6 +13,7 @@ const { join } = require('node:path')
 const { createInterface } = require('node:readline')
 const { after, afterEach } = require('node:test')
 const { setTimeout: sleep } = require('node:timers/promises')
+const { promisify } = require('node:util')
 const Gossip = require('../../bindings/node')
 
 const SENECA = process.env.SENECA || 'seneca-3'
@@ -133,6 +134,11 @@ async function startAgent(...args) {
   return { child, ...JSON.parse(line) }
 }
 
+/** Ends a pattern's absence in the cluster of the agent at `control`. */
+function retire(control, pattern) {
+  return promisify(execFile)(process.env.GRAPEVINE || 'grapevine', ['retire', '--control', control, pattern])
+}
+
 /** Finds a free TCP port, with a free UDP port above it. */
 async function freePort() {
   for (;;) {
@@ -162,6 +168,7 @@ module.exports = {
   pair,
   processes,
   ready,
+  retire,
   seneca,
   startAgent,
   until,
