@@ -358,6 +358,8 @@ class Router {
     })
     const fields = {
       at_least: pattern,
+      // A more specific action that this process hasn't heard of yet may be a denied one.
+      exact: route?.entry === undefined ? undefined : true,
       skip: skip && distinct([...skip, ...(route?.passed ?? [])]),
       transaction: String(meta.tx),
       ...(route?.patternKeys && keepData(seneca.util.clean(msg), pattern, route)),

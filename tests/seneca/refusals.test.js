@@ -201,6 +201,20 @@ for (const [name, setUp] of [
   })
 }
 
+test("an allowed request doesn't go to a denied version that only its provider knows yet", async () => {
+  const { attach, runs } = await cluster()
+  const ALL = `${LIST},scope:all`
+  const record = (by) => ({ [by]: () => runs.push(by) && { by } })
+  const provider = await attach(seneca(record(LIST)), { pin: 'role:shop' })
+  const app = await attach(seneca())
+  await until('it is offered', () => app.has(LIST))
+  const ask = await gateway(app, { [LIST]: true, [ALL]: false })
+  await until('it is allowed', async () => (await ask({ role: 'shop', cmd: 'list' })) === LIST)
+  await act(app, { sys: 'gateway', add: 'hook', hook: 'action', action: async () => void add(provider, record(ALL)) })
+  await ask({ role: 'shop', cmd: 'list', scope: 'all' })
+  assert(!runs.includes(ALL))
+})
+
 test("an allowed request that a client holds doesn't go to whichever action appears", async () => {
   const { attach, provide, runs } = await cluster()
   const app = (await attach(seneca(), { wait: 2 * TIMEOUT_MS })).client({ type: 'grapevine', pin: LIST })

@@ -42,6 +42,8 @@ pub(super) struct Metadata {
     /// Whether the caller has chosen a pattern rather than a member, and so looks for another
     /// provider if the pattern is vacant here.
     pub(super) is_routed: bool,
+    /// Whether only the chosen pattern may run, and no more specific version of it.
+    pub(super) is_exact: bool,
     /// This never goes on the wire.
     pub(super) need: Need,
     /// See [`Cause::Detached`](crate::work::Cause::Detached). This never goes on the wire.
@@ -70,6 +72,8 @@ pub(super) struct Restrictions<'a> {
     pattern_keys: Option<&'a [String]>,
     #[serde(skip_serializing_if = "<[Pattern]>::is_empty")]
     pins: &'a [Pattern],
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    exact: bool,
 }
 
 /// Who waits for a handler's result.
@@ -244,6 +248,7 @@ impl Context {
             passed: passed.iter().chain(passed_here).collect(),
             pattern_keys: pattern_keys.as_deref(),
             pins: if pins.iter().any(|pin| own.is_within(pin)) { &[] } else { pins },
+            exact: self.inner.metadata.is_exact,
         }
     }
 

@@ -94,6 +94,11 @@ pub struct CallOptions {
     #[doc(hidden)]
     #[serde(skip)]
     pub at_least: Option<Pattern>,
+    /// Not even a more specific version of `at_least` may answer, because the caller has checked
+    /// that pattern, as a gateway's allow list does.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub exact: bool,
     /// Patterns to route around, for a caller that keeps its own chain of priors.
     #[doc(hidden)]
     #[serde(skip)]
@@ -125,6 +130,7 @@ impl CallOptions {
         Ok(CallOptions {
             for_call: take_field(&mut fields, "for_call")?,
             at_least: take_field(&mut fields, "at_least")?,
+            exact: take_field(&mut fields, "exact")?.unwrap_or(false),
             skip: take_field(&mut fields, "skip")?,
             transaction: take_field(&mut fields, "transaction")?,
             worker: take_field(&mut fields, "worker")?,
@@ -144,6 +150,7 @@ impl CallOptions {
             detached: self.detached || earlier.detached,
             for_call: self.for_call.or(earlier.for_call),
             at_least: self.at_least.or(earlier.at_least),
+            exact: self.exact || earlier.exact,
             skip: self.skip.or(earlier.skip),
             transaction: self.transaction.or(earlier.transaction),
             worker: self.worker.or(earlier.worker),
@@ -450,6 +457,7 @@ impl<'a> Call<'a> {
         // When a handler passes a call on to the prior action, its caller's data remains data.
         metadata.pattern_keys = metadata.pattern_keys.or(pattern_keys);
         metadata.is_routed = options.to.is_none() && !mode.is_for_all();
+        metadata.is_exact = options.exact && options.at_least.is_some() && metadata.is_routed;
         if let Some(custom) = merge_custom(context.as_ref(), directives.custom, custom?)? {
             metadata.custom = Some(custom.into());
         }

@@ -33,6 +33,7 @@ pub(crate) struct Search<'a> {
     caller: Option<u64>,
     is_sharded: bool,
     at_least: Option<&'a Pattern>,
+    is_exact: bool,
     passed: &'a [Pattern],
     passed_here: &'a [Pattern],
 }
@@ -82,6 +83,7 @@ impl<'a> Search<'a> {
             caller: None,
             is_sharded: false,
             at_least: None,
+            is_exact: false,
             passed: &[],
             passed_here: &[],
         }
@@ -128,7 +130,9 @@ impl<'a> Search<'a> {
     /// A caller that has chosen a pattern may also have checked it, as a gateway's allow list does.
     /// An unrelated pattern that the caller doesn't know of must not take its place.
     pub(super) fn may_answer(&self, pattern: &Pattern) -> bool {
-        self.at_least.is_none_or(|least| pattern.is_within(least))
+        self.at_least.is_none_or(|least| {
+            if self.is_exact { pattern == least } else { pattern.is_within(least) }
+        })
     }
 
     /// Returns the pattern by which other members would send this message to a local action. With
@@ -155,6 +159,7 @@ impl Attempt {
             caller: self.caller,
             is_sharded: self.shard.is_some(),
             at_least: self.at_least.as_ref(),
+            is_exact: self.metadata.is_exact,
             passed: &self.metadata.passed,
             passed_here: &self.metadata.passed_here,
         }

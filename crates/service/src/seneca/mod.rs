@@ -124,6 +124,7 @@ pub(crate) struct Request<'a> {
     /// The message as JSON.
     act: &'a str,
     chosen: Option<&'a str>,
+    exact: bool,
     passed: Option<&'a str>,
     pattern_keys: Option<&'a str>,
 }
@@ -297,6 +298,7 @@ impl<'a> Request<'a> {
             unless_joining: line.get("unless_joining") == Some("true"),
             act,
             chosen: line.get("chosen"),
+            exact: line.get("exact") == Some("true"),
             passed: line.get("passed"),
             pattern_keys: line.get("pattern_keys"),
         })
@@ -304,7 +306,7 @@ impl<'a> Request<'a> {
 
     /// Drops the fields with which an outsider could skip middleware.
     pub(crate) fn of_outsider(self) -> Request<'a> {
-        Request { chosen: None, passed: None, ..self }
+        Request { chosen: None, exact: false, passed: None, ..self }
     }
 
     /// Reads the keys of the message.
@@ -345,6 +347,7 @@ impl<'a> Request<'a> {
             custom: custom.map(Into::into),
             passed,
             pattern_keys: pattern_keys.map(checked_pattern_keys).transpose()?,
+            is_exact: self.exact,
             ..Metadata::default()
         })
     }
@@ -377,6 +380,9 @@ pub(crate) fn request(
     // Serializing strings does not fail.
     if let Some(Choice { pattern, unless_joining }) = chosen {
         push(&mut line, &[r#","chosen":"#, &serde_json::to_string(pattern).unwrap_or_default()]);
+        if metadata.is_exact {
+            line.push_str(r#","exact":true"#);
+        }
         if unless_joining {
             line.push_str(r#","unless_joining":true"#);
         }

@@ -297,7 +297,7 @@ impl<'a> Requests<'a> {
         let targets = if request.mode.is_for_all() {
             runtime.actions.find_all(&fields, &metadata.passed, is_open)
         } else if let Some(chosen) = &chosen {
-            vec![find_chosen(runtime, chosen, &fields, &metadata.passed)?]
+            vec![find_chosen(runtime, chosen, &fields, &metadata)?]
         } else {
             vec![find_best(runtime, request, &fields, &metadata.passed)?]
         };
@@ -422,15 +422,16 @@ fn find_chosen(
     runtime: &Runtime,
     chosen: &Pattern,
     message: &Fields<'_>,
-    passed: &[Pattern],
+    metadata: &Metadata,
 ) -> Result<Target, ActError> {
     let mut is_offered = false;
     // The caller knows better whether a pattern that is absent here has been retired elsewhere.
     for target in runtime.actions.matching(None, message).into_iter().filter(|it| !it.is_absent()) {
         let own = &target.pattern;
         let is_chosen = own == chosen || runtime.offered_as(own).contains(chosen);
-        let fits = is_chosen || (own.is_within(chosen) && precedence(own, chosen).is_lt());
-        if fits && !passed.contains(own) && runtime.is_open_to_others(own, message) {
+        let is_more_specific = own.is_within(chosen) && precedence(own, chosen).is_lt();
+        let fits = is_chosen || (is_more_specific && !metadata.is_exact);
+        if fits && !metadata.passed.contains(own) && runtime.is_open_to_others(own, message) {
             return Ok(target);
         }
         is_offered |= is_chosen;

@@ -101,6 +101,23 @@ fn provider_that_has_lost_the_specific_action_does_not_run_a_general_one() {
 }
 
 #[test]
+fn exact_call_runs_no_more_specific_action() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    echo(&provider, GENERAL, "general");
+    echo(&provider, GERMAN, "german");
+    finds_offers(&caller, GERMAN, 1);
+    for from in [&caller, &provider] {
+        for (exact, expected) in [(false, "german"), (true, "general")] {
+            let mut options = grapevine_service::CallOptions::default();
+            options.at_least = Some(GENERAL.parse().unwrap());
+            options.exact = exact;
+            assert_eq!(by(&from.call(GERMAN).options(options).send().unwrap()), expected);
+        }
+    }
+}
+
+#[test]
 fn calls_go_elsewhere_while_a_host_has_no_worker() {
     let _others = with_others();
     let (caller, healthy) = caller_and_provider(server());
