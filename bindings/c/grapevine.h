@@ -512,9 +512,9 @@ void gv_unsubscribe(gv_events *events);
 char *gv_act(gv_node *node, const char *message, int timeout);
 
 /*
- * Like gv_act, but with separate `data` and `options`, each a JSON object or NULL. If `pattern` and
- * `data` contain the same key, `pattern` wins, so untrusted data can't override it. Keys in `data`
- * that end in "$" are dropped, and the rest can only select a more specific version of the action.
+ * Like gv_act, but with separate `data` and `options`, each a JSON object or NULL. The data can only
+ * select a more specific version of the action. The call fails with "invalid_message" if a field of
+ * the data ends in "$", or contradicts `pattern` without being part of a forwarded message.
  *
  * The options "idempotent", "shard", "to", "custom" and "timeout_ms" work as in the `act` request
  * in docs/reference/LINE_PROTOCOL.md. For a nested call, set "for_call" to the id of the gv_call

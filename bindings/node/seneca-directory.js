@@ -183,7 +183,9 @@ class Directory {
       // Other processes that share a restarted agent may not have offered their actions yet.
       const isComplete = !joining && !this.#isInWaitPeriod
       this.#routes.setOffered(patternsOf(offered), patternsOf(absent), { isComplete })
-      if (isComplete) this.#observed.clear()
+      // The other observers still get the messages of one that is away.
+      const away = new Set(patternsOf(absent).map(({ name }) => name))
+      if (isComplete) this.#observed = new Set([...this.#observed].filter((name) => away.has(name)))
       for (const { key } of found) this.#observed.add(key.slice(OBSERVED.length))
       if (!joining) this.#knowsCluster = true
       else if (overdue) this.#doWithoutCluster()

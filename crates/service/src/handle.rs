@@ -282,7 +282,7 @@ impl Service {
     /// pattern ends the absence at once.
     ///
     /// If the pattern is still on offer, its current providers keep serving it, but it won't become
-    /// absent when they go. So call this just before a release that drops the pattern.
+    /// absent if they go within an hour. So call this just before a release that drops the pattern.
     ///
     /// # Errors
     /// Returns [`Error::InvalidPattern`] if the pattern is invalid, [`Error::NotJoined`] if the node

@@ -156,7 +156,7 @@ impl Inbox {
                 let retiring =
                     self.service.runtime().actions.get(&pattern).filter(|it| it.is_retiring());
                 if let Some(action) = &retiring {
-                    action.set_retiring(false);
+                    action.set_retiring_until(None);
                 }
                 if was_vacant || retiring.is_some() {
                     announce_change(self.service.runtime());
@@ -192,14 +192,8 @@ impl Inbox {
     pub fn withdraw(&self, pattern: Option<&Pattern>, linger: Duration) {
         let linger = linger.min(MAX_LINGER);
         let is_worker = self.queue.worker().is_some();
-        let absence = match pattern {
-            Some(_) => self.withdrawal(linger),
-            None if is_worker || !linger.is_zero() => self.stop_worker(),
-            None => {
-                let draining = Absence::after_draining(&self.queue, sync::now());
-                self.service.runtime().unless_stopping(draining)
-            }
-        };
+        let is_stop = pattern.is_none() && (is_worker || !linger.is_zero());
+        let absence = if is_stop { self.stop_worker() } else { self.withdrawal(linger) };
         let keep = if pattern.is_none() && is_worker { Keep::OwnCalls } else { Keep::Nothing };
         // The application may have drained the pattern first, perhaps from another inbox.
         if let Some(pattern) = pattern {

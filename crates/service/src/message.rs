@@ -95,6 +95,17 @@ impl CallMessage {
         self.directives.idempotent
     }
 
+    /// Whether the pattern gives a field of the data another value.
+    pub(crate) fn has_conflict(&self) -> bool {
+        self.pattern.keys().any(|key| self.data.contains_key(key))
+    }
+
+    /// Whether the data had all of these fields, with the same values.
+    pub(crate) fn has_in_data(&self, fields: &Message) -> bool {
+        let given = |key| self.data.get(key).or_else(|| self.pattern.get(key));
+        fields.iter().all(|(key, value)| given(key) == Some(value))
+    }
+
     /// Joins the pattern and the data. A field of the data may only give way to the pattern's value
     /// if `may_replace` says so.
     pub(crate) fn merged(
@@ -109,8 +120,8 @@ impl CallMessage {
             if message.get(&key).is_some_and(|replaced| !may_replace(&key, replaced)) {
                 return Err(ActError::invalid_message(format!(
                     "the data has the field {}, but the pattern gives it another value; rename or \
-                     remove it, or nest the data in a field of its own (to forward a message, make \
-                     the call in the context of its running handler)",
+                     remove it, or nest the data in a field of its own (to forward a changed \
+                     message, pass its call as `context` or `for_call`)",
                     json::shown_key(&key)
                 )));
             }

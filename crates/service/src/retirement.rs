@@ -18,6 +18,9 @@ use crate::sync;
 const INFIX: &str = "/retire/";
 /// For this long, a request still reaches a member that was cut off.
 const REQUEST_TTL: Duration = Duration::from_secs(60);
+/// A pattern that is still on offer after this many absence times (an hour) is protected again,
+/// because the release that was to drop it may have been canceled.
+const RELEASE_TIME: u32 = 12;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of [`review`].
@@ -54,16 +57,18 @@ pub(crate) fn retire(runtime: &Runtime, pattern: &Pattern) -> bool {
             continue;
         }
         is_local = true;
-        action.set_retiring(true);
+        action.set_retiring_until(Some(sync::now() + RELEASE_TIME * runtime.config.absence_time));
         if action.group().is_some_and(|group| group.take_absence().is_some()) {
             Ending::Retired.log(&[own]);
         }
     }
     remove_unused(runtime);
+    runtime.review_absences_soon();
     is_local
 }
 
-/// Ends the local absences whose time is up, and the earliest ones beyond the limit.
+/// Ends the local absences and retirements whose time is up, and the earliest absences beyond the
+/// limit.
 pub(crate) fn review(runtime: &Runtime) -> Review {
     if runtime.is_stopping() {
         // Whatever has just been withdrawn was part of the stop.
@@ -71,11 +76,19 @@ pub(crate) fn review(runtime: &Runtime) -> Review {
         return Review { has_changed, next_deadline: None };
     }
     let now = sync::now();
+    let is_draining = is_draining(runtime);
+    let mut has_changed = false;
+    let mut deadlines = Vec::new();
     let mut ended = Vec::new();
     let mut absent = Vec::new();
     for (pattern, action) in runtime.actions.all() {
+        if action.retiring_until().is_some_and(|until| until <= now) {
+            action.set_retiring_until(None);
+            has_changed = true;
+        }
+        deadlines.extend(action.retiring_until());
         let Some(group) = action.group() else { continue };
-        if let Some(absence) = group.take_ended_absence(now) {
+        if let Some(absence) = group.take_ended_absence(now, is_draining) {
             ended.push((
                 if absence.is_withdrawal() { Ending::Withdrawn } else { Ending::TimedOut },
                 pattern,
@@ -96,8 +109,19 @@ pub(crate) fn review(runtime: &Runtime) -> Review {
         let patterns = ended.iter().filter(|(it, pattern)| *it == ending && matters(pattern));
         ending.log(&Vec::from_iter(patterns.map(|(_, pattern)| pattern.clone())));
     }
-    let next_deadline = absent.first().map(|(until, ..)| *until);
-    Review { has_changed: !ended.is_empty(), next_deadline }
+    deadlines.extend(absent.first().map(|(until, ..)| *until));
+    let next_deadline = deadlines.into_iter().min();
+    Review { has_changed: has_changed || !ended.is_empty(), next_deadline }
+}
+
+/// Whether an inbox has yet to answer a call for a pattern that it has withdrawn.
+fn is_draining(runtime: &Runtime) -> bool {
+    runtime.inboxes().iter().any(|inbox| {
+        let calls = inbox.contexts();
+        let groups = runtime.groups.lock();
+        let is_served = |pattern| groups.get(pattern).is_some_and(|it| it.is_served_by(inbox));
+        !calls.iter().all(|call| is_served(call.pattern()))
+    })
 }
 
 fn remove_unused(runtime: &Runtime) {

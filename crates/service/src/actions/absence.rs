@@ -4,6 +4,7 @@
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use grapevine_cluster::support::DRAIN_TIME;
 use log::Level;
 
 use crate::actions::queue::Queue;
@@ -25,7 +26,7 @@ enum Cause {
     /// The last worker has stopped, or the service is stopping.
     Stop,
     /// The application has withdrawn the action, from this inbox if it had one.
-    Withdrawal { inbox: Weak<Queue>, awaits_answers: bool },
+    Withdrawal { inbox: Weak<Queue>, since: Instant, follows_drain: bool },
 }
 
 /// Why a pattern is no longer absent, although nobody offers it.
@@ -47,15 +48,8 @@ impl Absence {
 
     /// Returns the brief absence that follows a withdrawal, or lasts for `linger` if that is longer.
     pub(crate) fn after_withdrawal(inbox: Weak<Queue>, linger: Duration, now: Instant) -> Absence {
-        let cause = Cause::Withdrawal { inbox, awaits_answers: false };
+        let cause = Cause::Withdrawal { inbox, since: now, follows_drain: false };
         Absence { until: now + linger.max(WITHDRAWAL_DELAY), cause }
-    }
-
-    /// Like `after_withdrawal`, but the delay begins once the inbox has answered its calls.
-    pub(crate) fn after_draining(queue: &Arc<Queue>, now: Instant) -> Absence {
-        let cause =
-            Cause::Withdrawal { inbox: Arc::downgrade(queue), awaits_answers: queue.len() > 0 };
-        Absence { until: now + WITHDRAWAL_DELAY, cause }
     }
 
     pub(crate) fn is_withdrawal_by(&self, queue: &Arc<Queue>) -> bool {
@@ -66,14 +60,14 @@ impl Absence {
         matches!(self.cause, Cause::Withdrawal { .. })
     }
 
-    /// Returns whether the time is up, and extends it for an inbox that is still answering calls.
-    pub(crate) fn has_ended(&mut self, now: Instant) -> bool {
-        if now >= self.until
-            && let Cause::Withdrawal { inbox, awaits_answers } = &mut self.cause
-            && *awaits_answers
-        {
-            *awaits_answers = inbox.upgrade().is_some_and(|queue| queue.len() > 0);
-            self.until = now + WITHDRAWAL_DELAY;
+    /// Returns whether the time is up. A stop waits for the calls of withdrawn actions, so the delay
+    /// of a withdrawal begins again once no inbox `is_draining`.
+    pub(crate) fn has_ended(&mut self, now: Instant, is_draining: bool) -> bool {
+        if let Cause::Withdrawal { since, follows_drain, .. } = &mut self.cause {
+            let was_draining = std::mem::replace(follows_drain, is_draining);
+            if (is_draining || was_draining) && now < *since + DRAIN_TIME {
+                self.until = self.until.max(now + WITHDRAWAL_DELAY);
+            }
         }
         now >= self.until
     }

@@ -150,8 +150,12 @@ impl Group {
         self.state.lock().absence.take()
     }
 
-    pub(crate) fn take_ended_absence(&self, now: Instant) -> Option<Absence> {
-        self.state.lock().absence.take_if(|absence| absence.has_ended(now))
+    pub(crate) fn take_ended_absence(&self, now: Instant, is_draining: bool) -> Option<Absence> {
+        self.state.lock().absence.take_if(|absence| absence.has_ended(now, is_draining))
+    }
+
+    pub(crate) fn is_served_by(&self, queue: &Arc<Queue>) -> bool {
+        self.state.lock().workers.iter().any(|worker| Arc::ptr_eq(&worker.queue, queue))
     }
 
     /// Whether there is no inbox, not even a draining one, and none is expected.

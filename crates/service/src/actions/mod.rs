@@ -26,7 +26,6 @@ use crate::pattern::matcher::{Matcher, Scope};
 use crate::pool::{Pool, Pools};
 use crate::seneca::Outcome;
 use crate::seneca::json::parsed_bytes;
-use crate::sync::{AtomicBool, Ordering};
 use crate::threads;
 use crate::work::{Need, Work};
 
@@ -41,8 +40,8 @@ pub(crate) struct Action {
     pub(crate) parsed_bytes: fn(&str) -> usize,
     /// The outcomes of recent local calls to this action.
     pub(crate) record: Record,
-    /// Whether an operator has retired the pattern, so that it won't become absent.
-    is_retiring: AtomicBool,
+    /// Until this time, the pattern won't become absent, because an operator has retired it.
+    retiring_until: Mutex<Option<Instant>>,
 }
 
 enum Kind {
@@ -147,14 +146,13 @@ impl Action {
     ) -> Arc<Action> {
         let pool = pools.add(config);
         let waiters = pools.add(config);
-        let is_retiring = AtomicBool::new(false);
         Arc::new(Action {
             kind,
             pool,
             waiters,
             parsed_bytes,
             record: Record::default(),
-            is_retiring,
+            retiring_until: Mutex::default(),
         })
     }
 
@@ -184,11 +182,15 @@ impl Action {
     }
 
     pub(crate) fn is_retiring(&self) -> bool {
-        self.is_retiring.load(Ordering::SeqCst)
+        self.retiring_until().is_some()
     }
 
-    pub(crate) fn set_retiring(&self, is_retiring: bool) {
-        self.is_retiring.store(is_retiring, Ordering::SeqCst);
+    pub(crate) fn retiring_until(&self) -> Option<Instant> {
+        *self.retiring_until.lock()
+    }
+
+    pub(crate) fn set_retiring_until(&self, until: Option<Instant>) {
+        *self.retiring_until.lock() = until;
     }
 
     /// An action whose inboxes are all draining can only be called by their own workers.

@@ -147,6 +147,11 @@ impl Queue {
         self.calls.lock().waiting.len()
     }
 
+    /// Returns the contexts of the unanswered calls.
+    pub(crate) fn contexts(&self) -> Vec<Context> {
+        self.calls.lock().waiting.values().map(|call| call.context.clone()).collect()
+    }
+
     pub(crate) fn has_calls_except(&self, pattern: &Pattern) -> bool {
         self.calls.lock().waiting.values().any(|call| call.context.pattern() != pattern)
     }

@@ -8,9 +8,21 @@ use serde_json::Value;
 use crate::call::attempt::Attempt;
 use crate::context::Context;
 use crate::error::ActError;
+use crate::message::CallMessage;
 use crate::pattern::Pattern;
 use crate::pattern::compare::{Compared, as_text};
+use crate::runtime::Runtime;
 use crate::seneca::json::Fields;
+
+/// Finds the unanswered call whose message is being forwarded as data, by an application that reads
+/// an inbox and hasn't named a context.
+pub(super) fn forwarded_call(runtime: &Runtime, message: &CallMessage) -> Option<Context> {
+    let is_forwarded = |call: &Context| {
+        has_keys_of(message, call.pattern())
+            && serde_json::from_str(call.message()).is_ok_and(|it| message.has_in_data(&it))
+    };
+    runtime.inboxes().iter().flat_map(|inbox| inbox.contexts()).find(is_forwarded)
+}
 
 /// Returns whether a nested call's pattern may replace this field of its data. It may if the field
 /// is a copy from the pattern that the handler was called by, because that has done its job.

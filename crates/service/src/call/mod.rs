@@ -434,8 +434,13 @@ impl<'a> Call<'a> {
         options.take_directives(&mut directives)?;
         let timeout = options.timeout.unwrap_or(runtime.config.timeout).min(LONGEST);
         let timeout = timeout.min(inherited_timeout(&options, context.as_ref())?);
+        let mut forwarded = None;
+        if context.is_none() && message.has_conflict() {
+            forwarded = forwarding::forwarded_call(runtime, &message);
+        }
+        let handled = context.as_ref().or(forwarded.as_ref());
         let mut message = message.merged(|key, value| {
-            context.as_ref().is_some_and(|context| forwarding::may_replace(context, key, value))
+            handled.is_some_and(|context| forwarding::may_replace(context, key, value))
         })?;
         let default = default.or(directives.default);
         if let Some(default) = &default {

@@ -439,6 +439,14 @@ impl Directory {
     /// Ends the absence of a pattern, if it is absent.
     pub(crate) fn retire(&self, pattern: &Pattern) {
         let mut state = self.state.lock();
+        // A provider says so itself, unless it stops first or has already crashed.
+        for known in state.known.values_mut() {
+            if known.info.patterns.contains(pattern)
+                && let Err(place) = known.retiring.binary_search(pattern)
+            {
+                known.retiring.insert(place, pattern.clone());
+            }
+        }
         let patterns = state.absences.remove(|it| it == pattern);
         self.conclude(state, vec![Ended { patterns, ending: Ending::Retired }]);
     }

@@ -53,6 +53,7 @@ fn full_request() -> Vec<u8> {
     let pattern: Pattern = "a:1".parse().unwrap();
     // Without `..`, so that a new field has to be filled in.
     let metadata = Metadata {
+        is_exact: true,
         transaction: "t".into(),
         custom: Some(r#"{"user":1}"#.into()),
         passed: vec![pattern.clone()],

@@ -124,6 +124,29 @@ fn withdrawal_just_before_a_stop_is_part_of_it() {
 }
 
 #[test]
+fn stop_may_follow_a_withdrawal_late_if_it_waits_for_a_call() {
+    let _others = with_others();
+    for busy_pattern in [DRY, "cmd:slow"] {
+        let general = first(server());
+        echo(&general, PURGE, "general");
+        let host = join(&general, server());
+        let (specific, slow) = (serve(&host, None), host.inbox(1));
+        slow.add("cmd:slow", None).unwrap();
+        let busy = if busy_pattern == DRY { &specific } else { &slow };
+        finds_offers(&general, DRY, 1);
+        thread::scope(|scope| {
+            scope.spawn(|| host.call(busy_pattern).timeout(LONG).send::<Value>());
+            let _unanswered = busy.recv_timeout(LONG).unwrap();
+            slow.withdraw(None, Duration::ZERO);
+            specific.withdraw(Some(&dry()), Duration::ZERO);
+            assert_ne!(outcome(general.call(DRY).timeout(ms(1_000))), "general");
+            host.close();
+        });
+        until("it is absent", || outcome(general.call(DRY).timeout(ms(100))) == ABSENT);
+    }
+}
+
+#[test]
 fn worker_that_stops_is_absent_for_every_kind_of_caller() {
     let _others = with_others();
     let host = first(server());
@@ -270,6 +293,41 @@ fn retirement_before_a_release_only_covers_the_current_providers() {
     finds_offers(&general, DRY, 1);
     rolled_back.leave(LONG).unwrap();
     becomes_absent(&general);
+}
+
+#[test]
+fn retirement_covers_a_provider_that_never_hears_of_it() {
+    let _others = with_others();
+    let general = server().gossip(alert()).start().unwrap();
+    let specific = server().gossip(alert().seed(general.node().addr())).start().unwrap();
+    echo(&general, PURGE, "general");
+    echo(&specific, DRY, "specific");
+    finds_offers(&general, DRY, 1);
+    specific.node().stop();
+    assert!(general.retire(DRY).unwrap());
+    finds_offers(&general, DRY, 0);
+    assert_eq!(outcome(general.call(DRY)), "general");
+}
+
+#[test]
+fn retirement_lapses_if_the_release_never_comes() {
+    let _others = with_others();
+    let general = first(server());
+    let specific = join(&general, server().absence_time(ms(20)));
+    echo(&general, PURGE, "general");
+    echo(&specific, DRY, "specific");
+    finds_offers(&general, DRY, 1);
+    let advertisement = || general.node().entry(specific.node().addr(), "grapevine/service");
+    let before = advertisement().unwrap();
+    assert!(specific.retire(DRY).unwrap());
+    until("it has lapsed", || {
+        advertisement().is_some_and(|it| it.version > before.version && it.value == before.value)
+    });
+    // This comes after the lapse, so the caller has then read both.
+    echo(&specific, "cmd:later", "specific");
+    finds_offers(&general, "cmd:later", 1);
+    specific.leave(LONG).unwrap();
+    until("it is absent", || general.absent().contains(&dry()));
 }
 
 #[test]

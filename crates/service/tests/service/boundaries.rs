@@ -4,7 +4,7 @@ use grapevine_service::{ActError, Context, Service, message};
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Client, by, caller_and_provider, echo, finds_offers, first, plain_addr, request, server,
+    Client, LONG, by, caller_and_provider, echo, finds_offers, first, plain_addr, request, server,
     with_others,
 };
 
@@ -226,4 +226,23 @@ fn errors_do_not_quote_messages_or_results() {
         let answer = Client::of(&service).act("1", &message).to_string();
         assert!(answer.contains("error") && !answer.contains("hunter2"), "{answer}");
     }
+}
+
+#[test]
+fn reader_of_an_inbox_forwards_a_message_without_naming_its_context() {
+    let _others = with_others();
+    let host = first(Service::builder());
+    host.add("cmd:b", |message: Value| Ok(message)).unwrap();
+    let inbox = host.inbox(1);
+    inbox.add("cmd:a", None).unwrap();
+    std::thread::scope(|scope| {
+        let caller = scope.spawn(|| host.act::<Value>("cmd:a,n:1"));
+        let call = inbox.recv_timeout(LONG).unwrap();
+        let message: Value = serde_json::from_str(call.message.get()).unwrap();
+        assert_eq!(host.act::<Value>(("cmd:b", &message)).unwrap(), json!({"cmd": "b", "n": 1}));
+        let unrelated = host.act::<Value>(("cmd:b", json!({"cmd": "a", "n": 2})));
+        assert_eq!(unrelated.unwrap_err().code(), "invalid_message");
+        inbox.close();
+        assert!(caller.join().unwrap().is_err());
+    });
 }
