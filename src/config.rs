@@ -38,6 +38,7 @@ pub struct Config {
     pub cluster: String,
     #[cfg(feature = "encryption")]
     pub keyring: Option<Keyring>,
+    pub allow_plaintext: bool,
     pub interval: Duration,
     pub batch_period: Option<Duration>,
     pub fanout: usize,
@@ -63,6 +64,7 @@ impl Default for Config {
             cluster: DEFAULT_CLUSTER.to_owned(),
             #[cfg(feature = "encryption")]
             keyring: None,
+            allow_plaintext: false,
             interval: Duration::from_secs(1),
             batch_period: None,
             fanout: 3,

@@ -88,7 +88,10 @@ pub const NODE: &[Field<Config>] = setting_fields! {
         "The cluster name, 1 to 64 bytes long. Nodes in different clusters ignore each other.";
     "key_file", KEY_FILE,
         "A file containing the cluster's encryption keys. It must be private to you, and it is \
-         reloaded when it changes. Without encryption keys, all traffic is sent in the clear.";
+         reloaded when it changes. Except on loopback, a node needs this or `allow_plaintext`.";
+    "allow_plaintext", BOOLEAN => allow_plaintext,
+        "Lets a node without encryption keys accept other hosts. All traffic is then sent in \
+         the clear, and anyone who can reach the node can join the cluster and run its actions.";
     "set", ENTRIES,
         "A key to set at startup. The value is parsed as JSON if possible and stored as a \
          string otherwise. Text like 1.10 stays a string; use KEY:=JSON to force JSON parsing.";
@@ -274,8 +277,7 @@ macro_rules! single {
 }
 
 pub const COUNT: Syntax<usize> = single!("N", |text| parsed(text, "a whole number")?, shown);
-pub const BOOLEAN: Syntax<bool> =
-    single!("BOOL", |text| parsed(&hide_keys(text).to_lowercase(), "true or false")?, shown);
+pub const BOOLEAN: Syntax<bool> = single!("BOOL", |text| switch(text)?, shown);
 pub const ADDRESS: Syntax<Option<SocketAddr>> =
     single!("ADDR", |text| Some(address(text)?), |addr| shown(addr.as_ref()?));
 pub const DURATION: Syntax<Duration> =
@@ -344,6 +346,14 @@ fn shown(value: &impl fmt::Display) -> Option<String> {
 
 fn parsed<T: FromStr>(text: &str, expected: &str) -> Result<T, String> {
     text.trim().parse().map_err(|_| format!("{text:?} is not {expected}"))
+}
+
+fn switch(text: &str) -> Result<bool, String> {
+    match text.trim().to_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Ok(true),
+        "false" | "no" | "off" | "0" => Ok(false),
+        _ => Err(format!("{text:?} is not true or false")),
+    }
 }
 
 fn address(text: &str) -> Result<SocketAddr, String> {

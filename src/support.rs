@@ -30,6 +30,8 @@ pub use crate::node::KeyFileWatch;
 // Leaving.
 pub use crate::node::leaving::{DRAIN_TIME, Drain, log_lost_writes};
 pub use crate::node::plaintext::Listener;
+// Seeds that are this host.
+pub use crate::runtime::host_addresses::is_address_of_host;
 // Durations in JSON.
 pub use crate::member::{milliseconds, whole_milliseconds};
 // The Prometheus text format.

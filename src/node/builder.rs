@@ -122,6 +122,7 @@ impl Builder {
     /// port and is reachable only from this host.
     ///
     /// Use `0.0.0.0:PORT` to listen on all IPv4 addresses, or `[::]:PORT` for both IPv4 and IPv6.
+    /// The node then needs encryption keys, or [`allow_plaintext`](Builder::allow_plaintext).
     #[must_use]
     pub fn bind(mut self, addr: impl ToSocketAddrs) -> Self {
         if let Some(addr) = self.resolve("bind", addr) {
@@ -266,7 +267,7 @@ impl Builder {
         self
     }
 
-    /// Sets the cluster's pre-shared encryption keys. By default, traffic is unencrypted.
+    /// Sets the cluster's pre-shared encryption keys. Without them, traffic is unencrypted.
     ///
     /// With a keyring, gossip and service calls are encrypted and authenticated. Datagrams that
     /// fail authentication are dropped. [`KeyFile`](crate::keyring::file::KeyFile) reads keys from
@@ -278,6 +279,17 @@ impl Builder {
         self.follow_key_file = None;
         // These keys replace a default key file, which need not exist.
         self.error.take_if(|error| matches!(error, Error::KeyFile { .. }));
+        self
+    }
+
+    /// Lets a node without encryption keys accept gossip and calls from other hosts. Defaults to
+    /// `false`, so such a node only starts on loopback or on an in-memory transport.
+    ///
+    /// Anyone who can reach the node can then join the cluster, read and change its data, and run
+    /// its actions. This has no effect while the node has keys.
+    #[must_use]
+    pub fn allow_plaintext(mut self, is_allowed: bool) -> Self {
+        self.config.allow_plaintext = is_allowed;
         self
     }
 
@@ -515,7 +527,8 @@ impl Builder {
     /// `sigwait` or `signalfd`, block them before you start the node.
     ///
     /// # Errors
-    /// - [`Error::Config`] or [`Error::UnknownSetting`] if a setting is invalid.
+    /// - [`Error::Config`] or [`Error::UnknownSetting`] if a setting is invalid, or if other hosts
+    ///   could reach a node that has neither keys nor [`allow_plaintext`](Builder::allow_plaintext).
     /// - [`Error::Bind`] if the socket can't be bound, usually because the address is in use.
     /// - [`Error::KeyFile`] if the key file can't be used.
     /// - [`Error::DataDir`] if the data directory can't be used.

@@ -191,8 +191,13 @@ impl Security<'_> {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
+    /// - [`Error::Config`] if the node would need [`allow_plaintext`](crate::Builder::allow_plaintext)
+    ///   to start without keys, and doesn't have it.
+    /// - [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.
     pub fn set_keyring(&self, keyring: Option<Keyring>) -> Result<(), Error> {
+        if keyring.is_none() {
+            self.node.check_keys_are_optional()?;
+        }
         let already_open = self.node.open_listeners();
         self.node.write(|core, now, out| {
             if core.keyring() != keyring.as_ref() {

@@ -122,6 +122,8 @@ struct Inner {
     #[cfg(feature = "encryption")]
     keys: KeyringReader,
     claims: extension::Claims,
+    /// `None` unless the node gossips over a real network.
+    gossip_socket: Option<plaintext::Listener>,
     /// The sockets of the services on this node.
     listeners: Mutex<Vec<std::sync::Weak<plaintext::Listener>>>,
     /// The services that a leave has to drain first.
@@ -141,6 +143,10 @@ impl Node {
     ) -> Result<(Node, R), Error> {
         let bound = transport.local_addr();
         config.check_cluster_is_named(bound)?;
+        let socket = transport.is_on_network().then_some(plaintext::Listener::Gossip(bound));
+        if let Some(socket) = socket {
+            socket.check_before_start(&config)?;
+        }
         let mut storage = match open_storage {
             Some(open) => open(&mut config)?,
             None => None,
@@ -165,7 +171,7 @@ impl Node {
         if let Some(storage) = &mut storage {
             storage.load(&runtime)?;
         }
-        let node = Node::new(Backend::Threads(runtime.clone()), bound);
+        let node = Node::with_socket(Backend::Threads(runtime.clone()), bound, socket);
         // Dropping the node isn't enough, because `prepare` may have kept a clone.
         let prepared = prepare(&node).inspect_err(|_| node.stop())?;
         node.ensure_running()?;
@@ -181,11 +187,22 @@ impl Node {
             "node {label} started, bound to {bound}, with {}",
             node.with_core(|core, _| settings::describe(core.config()))
         );
-        plaintext::Listener::Gossip(bound).warn_if_open(&node);
+        if let Some(socket) = socket {
+            socket.warn_if_open(&node);
+        }
         Ok((node, prepared))
     }
 
+    #[cfg(any(test, feature = "sim"))]
     pub(crate) fn new(backend: Backend, bound: SocketAddr) -> Node {
+        Node::with_socket(backend, bound, None)
+    }
+
+    fn with_socket(
+        backend: Backend,
+        bound: SocketAddr,
+        gossip_socket: Option<plaintext::Listener>,
+    ) -> Node {
         #[cfg(feature = "encryption")]
         backend.act(keyring::publish);
         let inner = Inner {
@@ -195,6 +212,7 @@ impl Node {
             #[cfg(feature = "encryption")]
             keys: KeyringReader::new(backend.read(|core, _| core.keyring().cloned())),
             claims: extension::Claims::default(),
+            gossip_socket,
             listeners: Mutex::default(),
             services: Mutex::default(),
             early_read_check: OnceLock::new(),

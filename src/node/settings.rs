@@ -28,7 +28,7 @@ pub(super) fn describe(config: &Config) -> String {
         )+};
     }
     if_set!(zone, data_dir, advertise, interface, batch_period);
-    if_changed!(cluster, interval, fanout, grace, max_datagram, send_budget);
+    if_changed!(cluster, allow_plaintext, interval, fanout, grace, max_datagram, send_budget);
     if_changed!(detector.threshold, detector.tolerance, detector.isolation);
     if_changed!(limits.peers, limits.keys, limits.value_bytes, limits.map_bytes);
     if_changed!(limits.total_bytes, limits.transfer_datagrams, limits.events);

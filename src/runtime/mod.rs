@@ -3,6 +3,7 @@
 
 pub(crate) mod advertise;
 mod data_dir;
+pub(crate) mod host_addresses;
 #[cfg(unix)]
 pub(crate) mod ownership;
 pub(crate) mod pollable;

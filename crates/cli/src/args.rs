@@ -11,6 +11,7 @@ use clap::{
     ValueHint,
 };
 use clap_complete::Shell;
+use grapevine_cluster::settings::BOOLEAN;
 use grapevine_embed::settings::Settings;
 use log::LevelFilter;
 
@@ -173,7 +174,11 @@ impl Group for SettingArgs {
                 (None, None) if setting.is_list() => " Can be repeated.".to_owned(),
                 (None, None) => String::new(),
             };
-            Arg::new(&id)
+            let mut option = Arg::new(&id);
+            if setting.form == BOOLEAN.form {
+                option = option.num_args(0..=1).default_missing_value("true");
+            }
+            option
                 .long(id.replace('_', "-"))
                 .env(setting.variable())
                 .value_name(setting.form)
@@ -849,6 +854,9 @@ pub struct AgentArgs {
     /// stop only when the parent process does.
     #[arg(long, requires = "stdio")]
     pub follow_parent: bool,
+    /// Check the settings and the key file, and exit without starting a node.
+    #[arg(long)]
+    pub check: bool,
     /// Serve metrics, a health check and a status web page at this address, such as 127.0.0.1:9100.
     #[arg(long, env = "GRAPEVINE_HTTP", value_name = "ADDR")]
     pub http: Option<String>,

@@ -17,10 +17,10 @@ const GROUPS: [(&str, &[&str]); 5] = [
 /// The help topics in display order, each with its option IDs. A trailing `*` matches any suffix,
 /// and an option belongs to the first topic that matches it.
 const TOPICS: [(&str, &[&str]); 9] = [
-    ("Node", &["name", "zone", "set", "config", "log*", "json"]),
+    ("Node", &["name", "zone", "set", "config", "check", "log*", "json"]),
     (
         "Network and cluster",
-        &["bind", "advertise", "interface", "seed*", "data_dir", "cluster", "key_file"],
+        &["bind", "advertise", "interface", "seed*", "data_dir", "cluster", "key_file", "allow_*"],
     ),
     ("Control and monitoring", &["control*", "http*", "stdio", "follow_parent"]),
     (

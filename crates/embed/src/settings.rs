@@ -180,13 +180,16 @@ mod tests {
             let text = match setting.form {
                 "ADDR" => "127.0.0.9:77",
                 "DURATION" => "77ms",
+                "BOOL" if setting.name == "allow_plaintext" => "true",
                 "BOOL" => "false",
                 _ => "77",
             };
             let mut settings = Settings::default();
             settings.set(&setting.name.replace('.', "_"), text).unwrap();
-            let has_it = |other: &&Setting| settings.value(other.name).as_deref() == Some(text);
-            let changed: Vec<_> = Settings::all().filter(has_it).map(|its| its.name).collect();
+            assert_eq!(settings.value(setting.name).as_deref(), Some(text));
+            let default = Settings::default();
+            let differs = |it: &&Setting| settings.value(it.name) != default.value(it.name);
+            let changed: Vec<_> = Settings::all().filter(differs).map(|its| its.name).collect();
             assert_eq!(changed, [setting.name]);
         }
     }

@@ -324,7 +324,7 @@ impl ServiceBuilder {
         }
         // Bind first, so that peers never see the node if binding fails.
         let bound = Service::bind(&self.config)?;
-        let node = gossip.start()?;
+        let (node, ()) = gossip.start_with(|node| Service::check_access(&self.config, node))?;
         Service::start_bound(self.config, bound, &node)
     }
 

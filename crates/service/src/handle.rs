@@ -89,8 +89,14 @@ impl Service {
             let problem = "calls are not simulated; test services with real nodes on loopback";
             return Err(Error::config("node", problem.to_owned()));
         }
+        Service::check_access(&config, node)?;
         let bound = Service::bind(&config)?;
         Service::start_bound(config, bound, node)
+    }
+
+    /// Refuses to accept calls from other hosts without a key, unless the node allows that.
+    pub(super) fn check_access(config: &ServiceConfig, node: &Node) -> Result<(), Error> {
+        config.listen.map_or(Ok(()), |addr| Listener::Calls(addr).check(node))
     }
 
     /// Binds the sockets that accept calls, if there are any.

@@ -150,6 +150,10 @@ struct Endpoint {
 }
 
 impl Transport for Endpoint {
+    fn is_on_network(&self) -> bool {
+        false
+    }
+
     fn local_addr(&self) -> SocketAddr {
         self.addr
     }

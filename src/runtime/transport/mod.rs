@@ -14,6 +14,8 @@ use std::net::{IpAddr, SocketAddr};
 pub use memory::MemoryNetwork;
 pub use udp::UdpTransport;
 
+use crate::runtime::host_addresses::is_address_of_host;
+
 /// A way to send and receive datagrams.
 ///
 /// To run a node over something other than UDP, implement this trait and pass it to
@@ -30,6 +32,15 @@ pub trait Transport: Send + Sync + 'static {
     /// seeds then waits a few intervals for its old cluster before it starts a new one.
     fn has_fixed_port(&self) -> bool {
         true
+    }
+
+    /// Returns `true` if strangers could send to this transport's address, so that a node needs
+    /// encryption keys or [`allow_plaintext`](crate::Builder::allow_plaintext), except on loopback.
+    ///
+    /// By default, that is so unless the address is a made-up one, which this host doesn't have.
+    fn is_on_network(&self) -> bool {
+        let ip = self.local_addr().ip();
+        ip.is_unspecified() || is_address_of_host(ip)
     }
 
     /// Returns `true` if this transport can send to `addr`. For example, an IPv4-only socket can't

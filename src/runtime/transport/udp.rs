@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::process::Unshared;
+use crate::runtime::host_addresses::is_address_of_host;
 use crate::runtime::transport::Transport;
 use crate::runtime::transport::drops::DropCounter;
 
@@ -90,6 +91,10 @@ impl Transport for UdpTransport {
         self.has_fixed_port
     }
 
+    fn is_on_network(&self) -> bool {
+        true
+    }
+
     fn can_reach(&self, to: SocketAddr) -> bool {
         self.dual_stack || to.is_ipv4() == self.local.is_ipv4()
     }
@@ -120,7 +125,7 @@ impl Transport for UdpTransport {
     /// Sends from `ip` if this host has it. Otherwise the system chooses among the host's
     /// addresses, and firewalls may allow only the advertised one.
     fn set_source(&self, ip: IpAddr) {
-        let is_usable = self.local.ip().is_unspecified() && UdpSocket::bind((ip, 0)).is_ok();
+        let is_usable = self.local.ip().is_unspecified() && is_address_of_host(ip);
         *self.source.lock() = is_usable.then_some(ip);
     }
 

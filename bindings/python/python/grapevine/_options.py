@@ -30,6 +30,7 @@ class Settings(TypedDict, total=False):
     data_dir: File
     cluster: str | None
     key_file: str | os.PathLike[str]
+    allow_plaintext: bool | None
     set: Mapping[str, Any] | Texts
     interval: Duration
     batch_period: Duration

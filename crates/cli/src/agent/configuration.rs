@@ -195,7 +195,7 @@ fn options() -> Vec<String> {
     let command = Args::definition();
     let options = command.find_subcommand("agent").into_iter().flat_map(|it| it.get_arguments());
     let ids = options.map(|option| option.get_id().to_string());
-    ids.filter(|id| !["config", "stdio", "follow_parent"].contains(&&**id)).collect()
+    ids.filter(|id| !["config", "check", "stdio", "follow_parent"].contains(&&**id)).collect()
 }
 
 impl Entry {

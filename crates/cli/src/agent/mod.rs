@@ -123,6 +123,9 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let http = services::http_settings(args)?;
     let mut config = settings.node.clone();
     config.keyring = settings.key_file.as_ref().map(state::key_file::load).transpose()?;
+    if args.check {
+        return Ok(services::check_access(&config, &settings.service)?);
+    }
     if let Some(command) = &args.seed_command {
         config.seed_lookups.push(seed_command::lookup(command, &settings.node));
     }

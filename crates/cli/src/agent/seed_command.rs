@@ -3,12 +3,12 @@
 //! The command may contain a secret, so no message shows it.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 use std::{io, iter, thread};
 
-use grapevine_cluster::support::{SeedLookup, with_port};
+use grapevine_cluster::support::{SeedLookup, is_address_of_host, with_port};
 use grapevine_cluster::{Config, DEFAULT_PORT};
 use parking_lot::Mutex;
 
@@ -127,7 +127,7 @@ impl SeedCommand {
 
     fn is_own(&self, addr: SocketAddr) -> bool {
         if self.own.ip().is_unspecified() {
-            addr.port() == self.own.port() && UdpSocket::bind((addr.ip(), 0)).is_ok()
+            addr.port() == self.own.port() && is_address_of_host(addr.ip())
         } else {
             addr == self.own
         }

@@ -4,7 +4,8 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use grapevine_cluster::{Error, Node};
+use grapevine_cluster::support::Listener;
+use grapevine_cluster::{Config, Error, Node};
 use grapevine_service::{Service, ServiceConfig};
 
 use crate::agent::serve::Commands;
@@ -26,6 +27,12 @@ pub fn check_addresses(config: &ServiceConfig, http: Option<&HttpSettings>) -> R
         TcpListener::bind(addr).map_err(|cause| Error::bind(addr, cause))?;
     }
     Ok(())
+}
+
+/// Fails as a start would if the node lacks the keys for its addresses.
+pub fn check_access(node: &Config, service: &ServiceConfig) -> Result<(), Error> {
+    Listener::Gossip(node.bind).check_before_start(node)?;
+    service.listen.map_or(Ok(()), |addr| Listener::Calls(addr).check_before_start(node))
 }
 
 /// Starts the service on a node, and offers the `--serve` commands.
