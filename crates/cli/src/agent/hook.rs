@@ -1,5 +1,7 @@
 //! `--on-event`: runs a user-supplied command for each event about members or services.
 
+mod turns;
+
 use std::io;
 use std::process::ExitStatus;
 use std::sync::Arc;
@@ -8,10 +10,11 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, never};
 use grapevine_cluster::support::{Published, Subscribers};
-use grapevine_cluster::{EventFilter, EventKind, Node, Subscription};
+use grapevine_cluster::{EventFilter, EventKind, Node};
 use grapevine_service::Service;
 use parking_lot::Mutex;
 
+use crate::agent::hook::turns::Turns;
 use crate::agent::running::Agent;
 use crate::args::AgentArgs;
 use crate::events::Events;
@@ -88,7 +91,9 @@ impl Hook {
         let sender = Arc::default();
         let queue = Arc::new(Subscribers::subscribe(&sender, (), QUEUE_LENGTH));
         let (working, ended) = bounded::<()>(0);
+        let turns = Arc::new(Turns::default());
         for _ in 0..self.jobs {
+            let turns = turns.clone();
             let hook = self.clone();
             let queue = queue.clone();
             let agent = agent.clone();
@@ -96,7 +101,8 @@ impl Hook {
             let working = working.clone();
             thread::Builder::new().name("on-event".to_owned()).spawn(move || {
                 let _working = working;
-                hook.work(&queue, &agent, &groups);
+                let read = || queue.recv().map(|Queued(event)| event);
+                turns.work(read, |event| hook.handle(event, &agent, &groups));
             })?;
         }
         let select = move || self.select(&events, &sender);
@@ -114,25 +120,23 @@ impl Hook {
         }
     }
 
-    fn work(&self, queue: &Subscription<Queued>, agent: &Agent, groups: &Groups) {
-        for Queued(line) in queue.iter() {
-            if let EventLine::Missed { count } = *line {
-                log::warn!("missed {count} events, because the --on-event commands can't keep up");
-            }
-            // `missed` is queued for the log even if it isn't selected.
-            if !self.names.contains(&line.name()) {
-                continue;
-            }
-            let started = Instant::now();
-            let problem = match self.run(&line, agent, groups) {
-                Ok(Some(status)) if status.success() => continue,
-                Ok(Some(status)) => format!("it ended with {status}"),
-                Ok(None) => format!("it took longer than {:?} and was killed", self.timeout),
-                Err(error) => format!("it could not be run: {error}"),
-            };
-            let event = line.name();
-            log::warn!("the command for {event} failed after {:?}: {problem}", started.elapsed());
+    fn handle(&self, event: &EventLine, agent: &Agent, groups: &Groups) {
+        if let EventLine::Missed { count } = event {
+            log::warn!("missed {count} events, because the --on-event commands can't keep up");
         }
+        let name = event.name();
+        // `missed` is queued for the log even if it isn't selected.
+        if !self.names.contains(&name) {
+            return;
+        }
+        let started = Instant::now();
+        let problem = match self.run(event, agent, groups) {
+            Ok(Some(status)) if status.success() => return,
+            Ok(Some(status)) => format!("it ended with {status}"),
+            Ok(None) => format!("it took longer than {:?} and was killed", self.timeout),
+            Err(error) => format!("it could not be run: {error}"),
+        };
+        log::warn!("the command for {name} failed after {:?}: {problem}", started.elapsed());
     }
 
     /// Runs the command for one event. Returns `None` if it exceeded the timeout.

@@ -215,6 +215,21 @@ fn concurrent_commands_are_limited() {
 }
 
 #[test]
+fn events_of_one_member_stay_in_order_without_holding_up_the_others() {
+    let command = "
+        if [ $GRAPEVINE_EVENT-$GRAPEVINE_EVENT_PEER_NAME = peer_alive-m0 ]; then
+            until [ -e go ]; do sleep 0.01; done
+        fi
+        echo $GRAPEVINE_EVENT_PEER_NAME $GRAPEVINE_EVENT >> events";
+    let hooked =
+        Hooked::start(command, &["--on-event-names", "peer_alive,peer_left", "--on-event-jobs=2"]);
+    hooked.visit(2);
+    assert_eq!(hooked.has_lines("events", 2), ["m1 peer_alive", "m1 peer_left"]);
+    fs::write(hooked.folder.path().join("go"), "").unwrap();
+    assert_eq!(hooked.has_lines("events", 4)[2..], ["m0 peer_alive", "m0 peer_left"]);
+}
+
+#[test]
 fn single_job_keeps_the_order() {
     let hooked =
         Hooked::start("cat >> events", &["--on-event-names", "peer_alive", "--on-event-jobs", "1"]);
