@@ -66,6 +66,12 @@ impl Response {
         let text = "send the token as the password, with any username, or as a bearer token";
         Response { challenge: true, ..Response::error("401 Unauthorized", text) }
     }
+
+    pub(super) fn without_token() -> Response {
+        let text = "the cluster is encrypted, so only /metrics and /health are open to this host's \
+                    users; for the web page, start the agent with --http-token-file";
+        Response::error("403 Forbidden", text)
+    }
 }
 
 /// A response body that is computed at most once a second, as long as the query is the same.
@@ -146,6 +152,12 @@ impl Pages {
             members: Cached::default(),
             shared_keys: Cached::default(),
         })
+    }
+
+    /// Whether this path would give away what the cluster's encryption keys protect.
+    pub(super) fn needs_token(&self, path: &str) -> bool {
+        let is_public = matches!(path.split('?').next(), Some("/metrics" | "/health"));
+        !is_public && self.service.node().security().keyring().is_some()
     }
 
     pub(super) fn get(&self, path: &str) -> Response {

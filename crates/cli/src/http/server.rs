@@ -162,6 +162,7 @@ fn answer(
         ),
         (.., Err(problem)) => Response::error("503 Service Unavailable", &problem),
         (.., Ok(token)) if !is_allowed(token.as_deref()) => Response::forbidden(token.is_some()),
+        (_, Some(path), Ok(None)) if pages.needs_token(path) => Response::without_token(),
         (Some("GET" | "HEAD"), Some(path), _) => pages.get(path),
         _ => Response::error("405 Method Not Allowed", "everything here is read-only; use GET"),
     };

@@ -2,17 +2,24 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::harness::agent::agent_command;
+use crate::harness::process::key_file;
 use crate::harness::{Agent, Process, has, until};
 
 fn start(args: &[&str]) -> (Agent, SocketAddr) {
-    let agent = Agent::start(&[&["--http", "127.0.0.1:0"], args].concat());
+    let agent = Agent::start_after(&[&["--http", "127.0.0.1:0"], args].concat(), without_keys);
     let addr = agent.ready["http"].as_str().unwrap().parse().unwrap();
     (agent, addr)
+}
+
+/// An encrypted cluster only shows its values to those with a token.
+fn without_keys(agent: &mut Command) {
+    agent.env_remove("GRAPEVINE_KEY_FILE");
 }
 
 /// Sends a `GET` request with these additional headers. Returns the status and the body.
@@ -54,7 +61,7 @@ fn page_shows_members_with_their_keys_and_events() {
     let hostile = "</script><script>alert(1)</script>";
     let key = format!("a={hostile}");
     let args = ["--set", &key, "--listen", "127.0.0.1:0", "--serve", "role:time=true"];
-    let second = Agent::join(&first, &args);
+    let second = Agent::start_after(&[&["--seed", &first.peer], &args[..]].concat(), without_keys);
     let peer = second.peer.clone();
 
     until("the second member", || {
@@ -151,6 +158,19 @@ fn only_this_host_can_read_without_a_token() {
     std::fs::write(&file, "").unwrap();
     assert_eq!([status(""), get(addr, "/health", "").0], [503, 200]);
     assert!(!agent.terminate().err.contains("some length"), "the token is not logged");
+}
+
+#[test]
+fn encrypted_cluster_shows_no_values_without_a_token() {
+    let (agent, addr) = start(&["--set", "password=secret"]);
+    let paths = ["/", "/shared", "/state?keys=password", &format!("/member?peer={}", agent.peer)];
+    assert!(get(addr, paths[3], "").1.contains("secret"));
+    agent.run(&["keyring", "add", key_file().to_str().unwrap()]).done();
+    for path in paths {
+        let (status, body) = get(addr, path, "");
+        assert!(status == 403 && body.contains("--http-token-file"), "{path}: {status} {body}");
+    }
+    assert_eq!([get(addr, "/metrics", "").0, get(addr, "/health", "").0], [200, 200]);
 }
 
 /// The deadline is for the whole request, however often the client sends a little of it.
