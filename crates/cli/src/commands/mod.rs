@@ -163,7 +163,16 @@ fn update(set: &[String], delete: Vec<String>, args: &ClientArgs) -> Result<(), 
         let key = args::key(key).map_err(|problem| Failure::Usage(problem.to_owned()))?;
         entries.insert(key, values::to_json(value));
     }
+    if let Some(key) = delete.iter().find(|key| entries.contains_key(*key)) {
+        return Err(Failure::Usage(format!("`{key}` is both set and deleted; leave one out")));
+    }
     let mut client = Client::connect(args.agent.control.as_deref())?;
+    // An update is atomic, so its keys aren't set either if a deletion fails.
+    for key in &delete {
+        if let Some(refusal) = scope::check_own_key(&mut client, key) {
+            return print(args, refusal, refused, nothing);
+        }
+    }
     let fields = [("set", entries.clone().into()), ("delete", delete.clone().into())];
     let reply = client.exchange("update", &fields)?;
     for key in entries.keys() {

@@ -140,6 +140,14 @@ pub fn warn_if_shared(client: &mut Client, key: &str, verb: &str) {
     }
 }
 
+/// Does what [`Scope::explain_delete`] does, before the deletion, if the agent lacks this key.
+pub fn check_own_key(client: &mut Client, key: &str) -> Option<Map<String, Value>> {
+    if look_up(client, "get", "key", key)["ok"] == true {
+        return None;
+    }
+    Scope::Members.explain_delete(client, key)
+}
+
 /// Whether a reply says that there is no such key.
 pub fn is_missing(reply: &Map<String, Value>) -> bool {
     reply.get("error").is_some_and(|error| error["code"] == "not_found")

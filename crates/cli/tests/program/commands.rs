@@ -487,3 +487,16 @@ fn commands_fail_without_an_agent() {
         assert_eq!(error, wanted, "{args:?}");
     }
 }
+
+#[test]
+fn update_that_would_delete_nothing_changes_nothing() {
+    let agent = Agent::start(&["--set", "db/host=a"]);
+    for group in ["db/", "db/*"] {
+        let error = agent.run(&["update", "x=1", "--delete", group]).failed();
+        assert!(error.contains("can't be deleted by prefix"), "{error}");
+    }
+    let error = agent.run(&["update", "db/host=b", "--delete", "db/host"]).misused();
+    assert!(error.contains("both set and deleted"), "{error}");
+    assert_eq!(agent.run(&["keys"]).done().trim(), "db/host");
+    assert_eq!(agent.run(&["get", "db/host"]).done().trim(), "a");
+}
