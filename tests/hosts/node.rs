@@ -155,6 +155,7 @@ fn start(setup: &Setup) -> Node {
         config
     })
     .bind(setup.bind)
+    .allow_plaintext(true)
     .seeds(&setup.seeds)
     .interval(setup.interval)
     .grace(setup.grace)

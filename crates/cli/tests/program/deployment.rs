@@ -155,10 +155,11 @@ fn second_member_with_a_name_is_reported() {
 #[test]
 fn bind_to_all_addresses_advertises_the_one_that_leads_to_the_seed() {
     let seed = Agent::start(&[]);
-    let agent = Agent::join(&seed, &["--bind", "0.0.0.0:0"]);
+    let agent = Agent::join(&seed, &["--allow-plaintext", "--bind", "0.0.0.0:0"]);
     agent.logs(&format!("advertising {}, which has a route to the seeds", agent.peer));
     all_alive(&[&seed, &agent]);
-    let mut command = agent_command(&["--bind", "0.0.0.0:0", "--interface", "none0"]);
+    let mut command =
+        agent_command(&["--allow-plaintext", "--bind", "0.0.0.0:0", "--interface", "none0"]);
     let error = Process::start(&mut command).end().misused();
     assert!(error.contains("this host has 127.0.0.1 (lo"), "{error}");
 }

@@ -292,10 +292,11 @@ fn listener_that_misses_the_advertised_family_is_reported() {
     if skip::without_ipv6() {
         return;
     }
-    Agent::start(&["--bind", "[::1]:0", "--listen", "0.0.0.0:0"]).logs("only accepts IPv4");
+    Agent::start(&["--allow-plaintext", "--bind", "[::1]:0", "--listen", "0.0.0.0:0"])
+        .logs("only accepts IPv4");
 
     // The reverse works, because `[::]` accepts both families.
-    let agent = Agent::start(&["--listen", "[::]:0"]);
+    let agent = Agent::start(&["--allow-plaintext", "--listen", "[::]:0"]);
     agent.logs("accepts calls at 127.0.0.1:");
     let log = agent.process.errors();
     let (_, rest) = log.split_once("accepts calls at ").unwrap();

@@ -38,6 +38,7 @@ fn agent_is_configured_by_the_environment() {
     let mut command = program(&["agent", "--detector-tolerance", "20"]);
     command.envs([
         ("GRAPEVINE_BIND", format!("0.0.0.0:{port}")),
+        ("GRAPEVINE_ALLOW_PLAINTEXT", "1".to_owned()),
         ("GRAPEVINE_ADVERTISE", advertise.clone()),
         ("GRAPEVINE_SEED", format!("127.0.0.1:1, {},", seed.peer)),
         ("GRAPEVINE_CLUSTER", "blue".to_owned()),

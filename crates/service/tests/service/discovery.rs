@@ -289,7 +289,7 @@ fn a_wildcard_is_advertised_as_the_address_of_the_node() {
     let caller = first(Service::builder());
     let provider = Service::builder()
         .listen("0.0.0.0:0")
-        .gossip(calm().bind("127.0.0.1:0").seed(caller.node().addr()))
+        .gossip(calm().allow_plaintext(true).bind("127.0.0.1:0").seed(caller.node().addr()))
         .start()
         .unwrap();
     echo(&provider, "a:1", "it");
@@ -349,7 +349,7 @@ fn services_find_each_other_over_ipv6() {
     for listen in ["[::1]:0", "[::]:0"] {
         let provider = Service::builder()
             .listen(listen)
-            .gossip(calm().bind("[::1]:0").seed(seed.as_str()))
+            .gossip(calm().allow_plaintext(true).bind("[::1]:0").seed(seed.as_str()))
             .start()
             .unwrap();
         echo(&provider, "a:1", listen);

@@ -159,7 +159,8 @@ fn key_in_the_wrong_place_is_refused_but_not_printed() {
 #[test]
 fn log_filter_for_another_program_does_not_hide_that_an_agent_is_open() {
     for filter in ["", "myapp=debug"] {
-        let agent = Agent::start_after(&["--advertise", "192.0.2.1:9000"], |command| {
+        let args = ["--allow-plaintext", "--advertise", "192.0.2.1:9000"];
+        let agent = Agent::start_after(&args, |command| {
             command.env("RUST_LOG", filter).env_remove("GRAPEVINE_KEY_FILE");
         });
         agent.logs("accepting unencrypted gossip");

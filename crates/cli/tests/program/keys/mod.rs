@@ -7,6 +7,7 @@ mod files;
 mod leaks;
 mod members;
 mod memory;
+mod plaintext;
 mod requests;
 mod rotation;
 mod steps;

@@ -102,7 +102,8 @@ fn services_disappear_with_their_agents() {
 #[test]
 fn service_address_can_be_advertised() {
     let start = |args: &[&str]| {
-        Agent::start(&[&["--listen", "0.0.0.0:0", "--serve", "a:1=echo '[1]'"], args].concat())
+        let open = ["--allow-plaintext", "--listen", "0.0.0.0:0"];
+        Agent::start(&[&open[..], &["--serve", "a:1=echo '[1]'"], args].concat())
     };
     let server = start(&["--service-advertise", "127.0.0.1:0"]);
     assert!(listen(&server).starts_with("0.0.0.0:"), "{}", server.ready);

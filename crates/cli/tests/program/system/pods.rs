@@ -17,8 +17,8 @@ use crate::harness::{Agent, Conversation, all_alive, quoted, skip, until};
 
 /// The options for every pod, apart from its name. The last two restore defaults that the harness
 /// changes.
-const OPTIONS: &str = "--bind 0.0.0.0 --seed members --http 127.0.0.1:9100 --interval 1s \
-                       --detector-tolerance 1";
+const OPTIONS: &str = "--bind 0.0.0.0 --allow-plaintext --seed members --http 127.0.0.1:9100 \
+                       --interval 1s --detector-tolerance 1";
 
 fn shell(script: &str) -> bool {
     Command::new("sh").args(["-ec", script]).status().is_ok_and(|status| status.success())
