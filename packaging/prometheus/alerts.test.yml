@@ -5,8 +5,8 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'grapevine_members{state="failed", instance="a"}', values: "0 0 1 1 1 1"}
-      - {series: 'grapevine_members{state="alive", instance="a"}', values: "3 3 2 2 2 2 2"}
-      - {series: 'grapevine_members{state="alive", instance="b"}', values: "3 3 3 3 3 3 3"}
+      - {series: 'grapevine_members{state="alive", instance="a"}', values: "3 3 2x10"}
+      - {series: 'grapevine_members{state="alive", instance="b"}', values: "3x12"}
       - {series: 'grapevine_refused_datagrams_total{reason="unknown_key", instance="a"}', values: "0+60x20"}
       - {series: 'grapevine_refused_datagrams_total{reason="unsolicited", instance="a"}', values: "0+60x20"}
     alert_rule_test:
@@ -19,7 +19,7 @@ tests:
             exp_annotations:
               summary: 1 Grapevine member(s) failed
               description: "`grapevine_member_failures_total` names them for an hour. Restart them, or if they are gone for good, call `forget` on a member that lists them as failed."
-      - eval_time: 6m
+      - eval_time: 8m
         alertname: GrapevineMembersDisagree
         exp_alerts:
           - exp_labels: {severity: critical}
@@ -104,6 +104,18 @@ tests:
       - {eval_time: 3m, alertname: GrapevineMembersDisagree}
       - {eval_time: 98m, alertname: GrapevineMemberFlapping}
       - {eval_time: 98m, alertname: GrapevineMemberCrashLooping}
+  - name: a cluster that grows, in which each newcomer is scraped after the oldest member
+    interval: 1m
+    input_series:
+      - {series: 'grapevine_members{state="alive", instance="old"}', values: "3+4x6"}
+      - {series: 'grapevine_members{state="alive", instance="a"}', values: "_ _ 13+4x4"}
+      - {series: 'grapevine_members{state="alive", instance="b"}', values: "_ _ _ 17+4x3"}
+      - {series: 'grapevine_members{state="alive", instance="c"}', values: "_ _ _ _ 21+4x2"}
+      - {series: 'grapevine_uptime_seconds{instance="a"}', values: "_ _ 10+60x4"}
+      - {series: 'grapevine_uptime_seconds{instance="b"}', values: "_ _ _ 10+60x3"}
+      - {series: 'grapevine_uptime_seconds{instance="c"}', values: "_ _ _ _ 10+60x2"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: GrapevineMembersDisagree}
   - name: faults that no member counts as a failure
     interval: 1m
     input_series:

@@ -7,7 +7,8 @@ groups:
       - alert: GrapevineMemberDown
         # A member that has left and then can't start again is never reported as failed.
         expr: up == 0 and on (job) last_over_time(grapevine_info[1d])
-        for: 2m
+        # A single scrape that meets a restart can stand for two minutes.
+        for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The Grapevine member on {{ $labels.instance }} cannot be scraped"
@@ -85,11 +86,13 @@ groups:
           summary: "{{ $labels.instance }} cannot save to its data directory"
           description: "Its disk is full, read-only or hanging. Check its log."
       - alert: GrapevineMembersDisagree
-        # Compare over a range, because membership can change between one member's scrape and the
-        # next member's. The `and` leaves out members that have gone since.
+        # Compare over at least two scrapes, because membership can change between one member's
+        # scrape and the next member's. The `and` leaves out members that have gone since. The
+        # `unless` waits for the end of a rollout, in which each may always catch the same phase.
         expr: >
-          max by (job) (min_over_time(grapevine_members{state="alive"}[2m]) and grapevine_members)
-          > min by (job) (max_over_time(grapevine_members{state="alive"}[2m]) and grapevine_members)
+          max by (job) (min_over_time(grapevine_members{state="alive"}[4m]) and grapevine_members)
+          > min by (job) (max_over_time(grapevine_members{state="alive"}[4m]) and grapevine_members)
+          unless on (job) grapevine_uptime_seconds < 240
         for: 2m
         labels: {severity: critical}
         annotations:
