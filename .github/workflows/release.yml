@@ -165,10 +165,11 @@ jobs:
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v5
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: .ci/book
-      - uses: actions/upload-pages-artifact@v4
-        with: { path: target/book }
+      - uses: actions/upload-pages-artifact@v5
+        # The default of one day would be too short to retry the job that publishes it.
+        with: { path: target/book, retention-days: 30 }
 
   # The remaining jobs all depend on this one, so they are skipped along with it. Each registry has
   # its own job, which lets you retry a failed upload without repeating the others.
@@ -262,4 +263,4 @@ jobs:
     environment: github-pages
     permissions: { pages: write, id-token: write }
     steps:
-      - uses: actions/deploy-pages@v4
+      - uses: actions/deploy-pages@v5

@@ -15,6 +15,8 @@ spec:
         app.kubernetes.io/name: web
     spec:
       automountServiceAccountToken: false
+      # On SIGTERM the agent finishes its calls and leaves, which takes up to 30 s.
+      terminationGracePeriodSeconds: 40
       securityContext:
         runAsNonRoot: true
         runAsUser: 65534
@@ -77,7 +79,13 @@ spec:
       containers:
         - name: web
           image: registry.example.org/grapevine:0.1.0
-          args: [announce, service/web, "$(POD_IP):8080"]
+          # An IPv6 address needs brackets.
+          command:
+            - sh
+            - -ec
+            - |
+              case $POD_IP in *:*) POD_IP="[$POD_IP]" ;; esac
+              exec grapevine announce service/web "$POD_IP:8080"
           env:
             # This is where `attach` and the CLI find the agent.
             - name: GRAPEVINE_CONTROL
