@@ -1,26 +1,25 @@
 # Runs a Grapevine agent in a container. From the repository root:
 #
 #     docker build --file packaging/container/Dockerfile --tag grapevine .
+#     docker run --rm --volume keys:/var/lib/grapevine grapevine \
+#       keygen --output /var/lib/grapevine/cluster.keys
 #     docker network create gossip
 #     docker run --init --network gossip --name web-1 --env GRAPEVINE_NAME=web-1 \
+#       --volume keys:/keys --env GRAPEVINE_KEY_FILE=/keys/cluster.keys \
 #       --env GRAPEVINE_SEED=web-1 --env GRAPEVINE_CLUSTER=shop-staging grapevine
 #     docker exec web-1 grapevine members
 #
 # GRAPEVINE_CLUSTER is required, because the agent saves the shared keys. Choose a name that no
 # other cluster has.
 #
-# Behind a published port, the node must advertise the host's address:
+# Every member needs the same key file, with mode 600 and owned by the container's user (65534).
+# Mount its directory rather than the file itself, or the container won't notice when the file is
+# replaced on the host. Behind a published port, the node must also advertise the host's address:
 #
 #     docker run --init --publish 9000:9000/udp --env GRAPEVINE_ADVERTISE=10.0.0.7:9000 \
 #       --env GRAPEVINE_NAME=web-1 --env GRAPEVINE_SEED=10.0.0.7,10.0.0.8 \
+#       --volume /etc/grapevine:/keys --env GRAPEVINE_KEY_FILE=/keys/cluster.keys \
 #       --env GRAPEVINE_CLUSTER=shop-staging grapevine
-#
-# For encryption, provide a key file with mode 600, owned by the container's user (65534). Mount its
-# directory rather than the file itself, or the container won't notice when the file is replaced on
-# the host.
-#
-#     docker run … --volume /etc/grapevine:/keys \
-#       --env GRAPEVINE_KEY_FILE=/keys/cluster.keys grapevine
 #
 # `--init` reaps any processes that GRAPEVINE_ON_EVENT commands leave behind.
 FROM rust:1-slim-bookworm AS build
