@@ -16,7 +16,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = env::args().skip(1).collect();
     let [bind, seeds @ ..] = &args[..] else { return Err("usage: BIND [SEED]".into()) };
     // Add `.data_dir(...)` to keep the settings even if every member stops.
-    let node = Node::builder().bind(bind).seeds(seeds).start()?;
+    let node = Node::builder().settings_from_env().bind(bind).seeds(seeds).start()?;
     let settings = node.shared();
 
     let changes = settings.watch("config/");

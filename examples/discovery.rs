@@ -30,7 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, is_ending.clone())?;
     }
-    let node = Node::builder().bind(bind).seeds(seeds).start()?;
+    let node = Node::builder().settings_from_env().bind(bind).seeds(seeds).start()?;
     let follower = node.clone();
     thread::spawn(move || follow(&follower));
 

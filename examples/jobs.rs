@@ -226,7 +226,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     if !(1..=size).contains(&number) {
         return Err("NUMBER must be between 1 and SIZE, and different for each worker".into());
     }
-    let node = Node::builder().name(format!("worker-{number}")).bind(bind).seeds(seeds).start()?;
+    let builder = Node::builder().settings_from_env().name(format!("worker-{number}"));
+    let node = builder.bind(bind).seeds(seeds).start()?;
 
     // A singleton, such as a scheduler, is just one more job.
     let mut all: BTreeSet<String> = (1..=12).map(|queue| format!("queue/{queue}")).collect();

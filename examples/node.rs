@@ -48,7 +48,7 @@ fn run() -> Result<(), Box<dyn error::Error>> {
 }
 
 fn configure(mut args: impl Iterator<Item = String>) -> Result<Builder, String> {
-    let mut builder = Node::builder();
+    let mut builder = Node::builder().settings_from_env();
     while let Some(arg) = args.next() {
         let value = args.next().unwrap_or_default();
         builder = match (arg.as_str(), value.split_once('=')) {

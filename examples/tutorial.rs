@@ -21,7 +21,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
 
     // Join the cluster.
-    let node = Node::builder().name(name).bind(address).seeds(seeds).start()?;
+    let node = Node::builder().settings_from_env().name(name).bind(address).seeds(seeds).start()?;
     let settings = node.shared();
     node.wait_joined(TIMEOUT)?;
     println!("{name} joined on {}", node.addr());

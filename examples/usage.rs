@@ -154,7 +154,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     env_logger::init_from_env(env_logger::Env::new().default_filter_or("warn"));
     let args: Vec<String> = env::args().skip(1).collect();
     let [bind, seeds @ ..] = &args[..] else { return Err("usage: BIND [SEED...]".into()) };
-    let node = Node::builder().bind(bind).seeds(seeds).start()?;
+    let node = Node::builder().settings_from_env().bind(bind).seeds(seeds).start()?;
     let usage = Arc::new(Mutex::new(Usage::new(&node, 10, 60, UNIX_EPOCH.elapsed()?)?));
     // Until now, there were no counts to hand over, so a signal could simply end a slow join.
     let is_ending = Arc::new(AtomicBool::new(false));

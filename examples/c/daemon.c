@@ -3,12 +3,14 @@
  * `role:time` calls, and reports services as they come and go.
  *
  *     cc daemon.c -o daemon $(pkg-config --cflags --libs grapevine)
+ *     export GRAPEVINE_KEY_FILE=cluster.keys              # from `grapevine keygen --output`
  *     ./daemon 10.0.0.7:80 10.0.0.7:9000 10.0.0.8:9000    # service, bind and seed
  */
 #include <grapevine.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
@@ -17,8 +19,17 @@ static void end(int signal) { ending = signal; }
 
 int main(int argc, char **argv) {
     const char *address = argc > 2 ? argv[2] : "127.0.0.1:0"; /* UDP for gossip, TCP for calls */
-    const char *settings[] = {"bind", address, "listen", address,
-                              argc > 3 ? "seed" : NULL, argc > 3 ? argv[3] : NULL, NULL};
+    const char *key_file = getenv("GRAPEVINE_KEY_FILE");
+    const char *settings[9] = {"bind", address, "listen", address}; /* the rest is NULL */
+    int count = 4;
+    if (argc > 3) {
+        settings[count++] = "seed";
+        settings[count++] = argv[3];
+    }
+    if (key_file) {
+        settings[count++] = "key_file";
+        settings[count++] = key_file;
+    }
     gv_node *node = gv_start(settings);
     /* Until the node has joined, a watch lacks the other members' entries. */
     int has_joined = node && gv_wait_joined(node, 60000) == 1;

@@ -2,11 +2,14 @@ import com.sun.jna.Library;
 import com.sun.jna.Native;
 import com.sun.jna.Pointer;
 import com.sun.jna.Structure;
+import java.util.ArrayList;
+import java.util.List;
 
 /**
  * Like ../c/daemon.c, but with one blocking thread instead of a poll loop, and without answering
  * calls. It uses the C library through JNA.
  *
+ *     export GRAPEVINE_KEY_FILE=cluster.keys  # from `grapevine keygen --output`
  *     java -cp jna.jar Daemon.java 10.0.0.7:80 10.0.0.7:9000 10.0.0.8:9000  # service, bind, seed
  */
 public class Daemon {
@@ -43,9 +46,12 @@ public class Daemon {
         System.setProperty("jna.encoding", "UTF-8");
         Grapevine lib = Grapevine.LIB;
         String bind = args.length > 1 ? args[1] : "127.0.0.1:0";
+        String keyFile = System.getenv("GRAPEVINE_KEY_FILE");
+        List<String> settings = new ArrayList<>(List.of("bind", bind));
+        if (args.length > 2) settings.addAll(List.of("seed", args[2]));
+        if (keyFile != null) settings.addAll(List.of("key_file", keyFile));
         // JNA terminates the array with NULL.
-        Pointer node = lib.gv_start(
-                args.length > 2 ? new String[] {"bind", bind, "seed", args[2]} : new String[] {"bind", bind});
+        Pointer node = lib.gv_start(settings.toArray(new String[0]));
         // Until the node has joined, a watch lacks the other members' entries.
         boolean hasJoined = node != null && lib.gv_wait_joined(node, 60_000) == 1;
         Pointer changes = hasJoined ? lib.gv_watch(node, "service/") : null;

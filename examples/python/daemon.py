@@ -1,8 +1,10 @@
 #!/usr/bin/env python3
 """A single-threaded daemon: the Python version of ../c/daemon.c.
 
+    export GRAPEVINE_KEY_FILE=cluster.keys                 # from `grapevine keygen --output`
     ./daemon.py 10.0.0.7:80 10.0.0.7:9000 10.0.0.8:9000    # service, bind and seed
 """
+import os
 import select
 import signal
 import sys
@@ -12,7 +14,9 @@ from grapevine import Node
 
 
 def main(service="10.0.0.7:80", bind="127.0.0.1:0", *seeds):
-    with Node(bind=bind, listen=bind, seed=list(seeds)) as node:
+    key_file = os.environ.get("GRAPEVINE_KEY_FILE")
+    keys = {} if key_file is None else {"key_file": key_file}
+    with Node(bind=bind, listen=bind, seed=list(seeds), **keys) as node:
         node.wait_joined(60)  # Until then, a watch lacks the other members' entries.
         # An exception could interrupt a call that we have taken, so only make a note of the signal.
         signals = []

@@ -201,7 +201,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             text => text.map(Some),
         }
     };
-    let service = Service::builder().listen(listen).gossip(Node::builder().seeds(seeds)).start()?;
+    let gossip = Node::builder().settings_from_env().seeds(seeds);
+    let service = Service::builder().listen(listen).gossip(gossip).start()?;
     let cache = Cache::start(&service, Duration::from_secs(30), load)?;
     println!("{} is up", service.node().addr());
 

@@ -32,7 +32,7 @@ fn main() {
 }
 
 fn run() -> Result<(), Box<dyn error::Error>> {
-    let mut gossip = Node::builder();
+    let mut gossip = Node::builder().settings_from_env();
     let mut once = false;
     let mut args = env::args().skip(1);
     while let Some(arg) = args.next() {

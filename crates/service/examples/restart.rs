@@ -32,7 +32,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let args: Vec<String> = env::args().skip(1).collect();
     let [listen, seeds @ ..] = &args[..] else { return Err("usage: LISTEN [SEED]".into()) };
-    let service = Service::builder().listen(listen).gossip(Node::builder().seeds(seeds)).start()?;
+    let gossip = Node::builder().settings_from_env().seeds(seeds);
+    let service = Service::builder().listen(listen).gossip(gossip).start()?;
 
     let mut is_up = false;
     while !is_ending.load(Ordering::SeqCst) {

@@ -69,7 +69,7 @@ fn answer(result: f64) -> Result<Answer, Failure> {
 
 fn configure(mut args: impl Iterator<Item = String>) -> Result<ServiceBuilder, String> {
     let mut builder = Service::builder();
-    let mut gossip = Node::builder();
+    let mut gossip = Node::builder().settings_from_env();
     while let Some(arg) = args.next() {
         let value = args.next().unwrap_or_default();
         match arg.as_str() {
