@@ -2,8 +2,8 @@
 //! order.
 //!
 //! The entries of a map arrive in the order in which they were written, so most of the work is
-//! already done. What remains is to hold messages back while an earlier, large one is being
-//! fetched, to skip old and repeated ones, and to report gaps.
+//! already done. What remains is to hold messages back while an earlier one may still arrive, to
+//! skip old and repeated ones, and to report gaps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::member::{Name, PeerAddr};
 use crate::protocol::context::departures::{COUNT_TTL, RETENTION};
 use crate::protocol::context::symptoms::Symptom;
 use crate::protocol::layer::{Maps, News};
-use crate::protocol::state::{Status, ValueKind};
+use crate::protocol::state::{ServedMap, Status, ValueKind};
 use crate::protocol::wire::Departure;
 use crate::runtime::subscription::{Subscribers, Subscription};
 use crate::stats::Refusal;
@@ -25,7 +25,7 @@ use crate::topic::record::{Body, Record};
 use crate::topic::{Delivery, TopicMessage};
 use crate::value::{Key, MESSAGE_PREFIX};
 
-/// How often to check whether the large message that holds others back has expired or is gone.
+/// How often to check whether the messages that hold others back have expired or are gone.
 const RECHECK: Duration = Duration::from_secs(1);
 /// A node that is in touch with its peers hears of a suspicion within this many intervals.
 const REFUTATION_INTERVALS: u32 = 60;
@@ -77,6 +77,8 @@ struct Received {
     is_old: bool,
     /// Whether the previous message in the stream is old.
     follows_old: bool,
+    /// By this time, all earlier messages have expired.
+    held_until: Instant,
 }
 
 impl Inbox {
@@ -207,17 +209,19 @@ impl Inbox {
             self.relied_on_clock = Some(maps.now());
         }
         let name = maps.members().name(sender);
-        let received = Received { record, sender: name, is_old, follows_old };
+        let held_until = maps.now() + RETENTION;
+        let received = Received { record, sender: name, is_old, follows_old, held_until };
         self.held.entry(sender).or_default().insert(place, received);
     }
 
-    /// Delivers a sender's messages, up to the first one that is still being fetched.
+    /// Delivers a sender's messages, up to the first one that may still arrive.
     fn release(&mut self, maps: &mut Maps<'_>, sender: PeerAddr) {
         let Some(mut held) = self.held.remove(&sender) else { return };
-        let barrier = self.first_awaited(maps, sender);
+        let barrier = self.complete_up_to(maps, sender);
         let capacity = maps.config().limits.keys;
-        while let Some((place, _)) = held.first_key_value() {
-            let has_to_wait = barrier.is_some_and(|barrier| barrier < *place);
+        while let Some((place, first)) = held.first_key_value() {
+            let has_to_wait =
+                barrier.is_some_and(|barrier| barrier < *place) && maps.now() < first.held_until;
             if has_to_wait && held.len() <= capacity {
                 self.held.insert(sender, held);
                 return;
@@ -228,17 +232,18 @@ impl Inbox {
         }
     }
 
-    /// The generation and version of a sender's first message that is still being fetched.
-    /// Those from before this node began to listen aren't worth waiting for.
-    fn first_awaited(&self, maps: &Maps<'_>, sender: PeerAddr) -> Option<(u64, u64)> {
+    /// The generation and version beyond which a sender's messages may still arrive. It falls back
+    /// when the map is transferred again, because the copy then forgets what it was missing.
+    /// Messages from before this node began to listen aren't worth waiting for.
+    fn complete_up_to(&self, maps: &Maps<'_>, sender: PeerAddr) -> Option<(u64, u64)> {
         self.listening_since?;
-        let generation = generation_of(maps, sender);
-        let counted = counted(&self.streams, sender, generation);
-        let map = maps.of(sender)?;
+        let ServedMap { progress, map, .. } = maps.members().map_to_serve(sender)?;
+        let counted = counted(&self.streams, sender, progress.generation);
         let mut awaited = map.awaited_values().by_age(ValueKind::Transient, counted);
         let first = awaited.find(|(_, it)| it.entry.deadline > Some(maps.now()));
-        let version = first.map(|(_, it)| it.entry.version);
-        Some((generation, version.into_iter().chain(map.omitted().missing_after).min()?))
+        let reached = map.omitted().missing_after.unwrap_or(progress.max_version);
+        let version = first.map_or(reached, |(_, it)| it.entry.version.min(reached));
+        Some((progress.generation, version))
     }
 
     fn deliver(
@@ -248,7 +253,7 @@ impl Inbox {
         place: (u64, u64),
         received: Received,
     ) {
-        let Received { record, sender, is_old, follows_old } = received;
+        let Received { record, sender, is_old, follows_old, .. } = received;
         let position = self.streams.entry((peer, record.stream)).or_default();
         if record.body.is_none() && place.1 > 0 {
             position.counted = position.counted.max(place);

@@ -62,6 +62,39 @@ fn messages_arrive_once_and_in_order_through_loss_and_a_partition() {
 }
 
 #[test]
+fn small_messages_survive_a_full_transfer_between_two_partitions() {
+    each_seed(|sim| {
+        let (nodes, mut reader) = cut_off_during_a_full_transfer(sim, 22, 700);
+        sim.run_for(secs(3));
+        sim.heal();
+        sim.run_for(TIMEOUT);
+        reader.assert_has(&nodes[0], 0..23);
+    });
+}
+
+#[test]
+fn large_messages_survive_a_full_transfer_between_two_partitions() {
+    each_seed(|sim| {
+        let (nodes, mut reader) = cut_off_during_a_full_transfer(sim, 2, 60_000);
+        sim.run_for(secs(3));
+        sim.heal();
+        sim.run_for(TIMEOUT);
+        reader.assert_has(&nodes[0], 0..3);
+    });
+}
+
+#[test]
+fn unfinished_transfer_holds_a_message_only_until_the_earlier_ones_expire() {
+    each_seed(|sim| {
+        let (nodes, mut reader) = cut_off_during_a_full_transfer(sim, 2, 60_000);
+        sim.run_for(RETENTION);
+        reader.read();
+        assert_eq!(reader.received.last(), Some(&(nodes[0].addr(), 2)));
+        assert!(reader.missed > 0);
+    });
+}
+
+#[test]
 fn messages_survive_publishers_that_join_publish_and_leave_at_once() {
     each_seed(|sim| {
         let nodes = start_all(sim, 5, builder);
@@ -833,6 +866,50 @@ fn limit_bandwidth(sim: &Sim, node: &Node, bytes_per_second: u64) {
     let link = Link::UNLIMITED.with_bytes_per_second(bytes_per_second);
     let link = link.with_delay(ms(30)).with_queue(ms(300));
     sim.set_links(node.addr(), link, link);
+}
+
+/// The first of two nodes publishes `count` messages of this size, and then a tiny one. The other
+/// is cut off when it knows of them all, but still lacks some. Meanwhile, the publisher drops its
+/// tombstones, so the subscriber has to fetch the whole map afterward. As soon as it begins to, it
+/// is cut off again.
+fn cut_off_during_a_full_transfer(sim: &Sim, count: usize, size: usize) -> (Vec<Node>, Reader) {
+    let limits = with!(Limits { keys: 200, ..Limits::default() });
+    let nodes = start_all(sim, 2, |number| builder(number).limits(limits));
+    let owner = nodes[0].addr();
+    let mut reader = Reader::new(&nodes[1]);
+    // A full transfer has to get through these before it reaches the messages.
+    for number in 0..10 {
+        nodes[0].set(&format!("key/{number}"), value_of_size(500)).unwrap();
+    }
+    sim.run_for(secs(1));
+    // The messages take a few seconds on this link, so the count overtakes them.
+    limit_bandwidth(sim, &nodes[1], (count * size / 4) as u64);
+
+    let mut publisher = Publisher::new(&nodes[0]);
+    for _ in 0..count {
+        publisher.publish_padded(size);
+    }
+    publisher.publish(1);
+    let counted = |node: &Node| node.entry(owner, "grapevine/message/count").map(|it| it.version);
+    assert!(sim.run_until(TIMEOUT, || counted(&nodes[1]) == counted(&nodes[0])));
+    sim.isolate(owner);
+    for number in 0..2 * limits.keys {
+        let key = format!("session/{number}");
+        nodes[0].set(&key, "open").unwrap();
+        nodes[0].delete(&key).unwrap();
+    }
+    sim.run_for(secs(20));
+
+    sim.heal();
+    let is_in_transfer = || {
+        with_core(&nodes[1], |core, _| core.members().get(owner).unwrap().progress().in_transfer())
+    };
+    assert!(sim.run_until(TIMEOUT, is_in_transfer));
+    sim.isolate(owner);
+    sim.set_links(nodes[1].addr(), Link::UNLIMITED, Link::UNLIMITED);
+    reader.read();
+    assert!(reader.received.len() < count, "no message is missing");
+    (nodes, reader)
 }
 
 /// Publishes the numbers from 0.
