@@ -95,16 +95,13 @@ impl Value {
     /// A `Vec<u8>` accepts both bytes and a string, so it can read any file that was stored with
     /// the CLI's `--raw` option. Map keys convert between integers and strings, as in `serde_json`.
     ///
-    /// A `[u8; N]` inside another type takes the first `N` bytes of longer binary data. Use a
-    /// `Vec<u8>` there if you need to check the length.
-    ///
     /// # Errors
     /// Returns [`Error::Decode`] if the value isn't a valid `T`, or isn't valid MessagePack.
     pub fn decode<T: DeserializeOwned>(&self) -> Result<T, Error> {
         let text = if is_bytes::<T>() { self.as_str() } else { None };
         let binary = text.map(|text| Value::binary(text.as_bytes()));
         let bytes = binary.as_ref().unwrap_or(self).as_msgpack();
-        let decoded = check_array_length::<T>(bytes).and_then(|()| msgpack::read_all(bytes));
+        let decoded = msgpack::read_all(bytes);
         let decoded = decoded.or_else(|problem| {
             let json = msgpack::read_all_seed(&self.0, JsonSeed::default())?;
             T::deserialize(&json).map_err(|_| problem)
@@ -234,8 +231,8 @@ pub enum Json {
     Bool(bool),
     Signed(i64),
     Unsigned(u64),
-    /// Not widened, because 0.7 would then print as 0.699999988079071.
-    Single(f32),
+    /// Only widened in text if it [has no fraction](widen_if_whole).
+    Single(#[serde(serialize_with = "as_single")] f32),
     Double(f64),
     Text(String),
     Bytes(#[serde(serialize_with = "as_bytes")] Vec<u8>),
@@ -274,15 +271,17 @@ impl Json {
     }
 }
 
-/// `rmp_serde` would fill a `[u8; N]` from longer bytes, and drop the rest.
-fn check_array_length<T>(encoded: &[u8]) -> Result<(), msgpack::Problem> {
-    if type_name::<T>().starts_with("[u8;")
-        && let Ok(content) = msgpack::Reader::new(encoded).bin()
-        && content.len() != size_of::<T>()
-    {
-        return Err(format!("it is {} bytes long", content.len()));
+/// Text is read back with double precision, so the shortest digits of a large `f32` would be another
+/// integer. A fraction keeps them, because 0.7 would otherwise print as 0.699999988079071.
+fn widen_if_whole(number: f32) -> Option<f64> {
+    (number.fract() == 0.0).then_some(f64::from(number))
+}
+
+fn as_single<S: Serializer>(number: &f32, serializer: S) -> Result<S::Ok, S::Error> {
+    match widen_if_whole(*number) {
+        Some(wide) if !is_messagepack::<S>() => serializer.serialize_f64(wide),
+        _ => serializer.serialize_f32(*number),
     }
-    Ok(())
 }
 
 fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
@@ -302,6 +301,9 @@ impl fmt::Display for Json {
             Json::Bool(value) => write!(f, "{value}"),
             Json::Signed(value) => write!(f, "{value}"),
             Json::Unsigned(value) => write!(f, "{value}"),
+            Json::Single(value) if widen_if_whole(*value).is_some() => {
+                write!(f, "{:?}", f64::from(*value))
+            }
             // People write small numbers without an exponent, and expect to see them that way.
             Json::Single(value) if (1e-15..1.0).contains(&value.abs()) => write!(f, "{value}"),
             Json::Double(value) if (1e-15..1.0).contains(&value.abs()) => write!(f, "{value}"),
@@ -633,6 +635,38 @@ mod tests {
         let raw = serde_json::value::to_raw_value(&[1]).unwrap();
         assert!(Value::encode(&[&raw]).is_err());
         assert_eq!(serde_json::to_string(&ExactNumbers(&raw)).unwrap(), "[1]");
+    }
+
+    #[test]
+    fn whole_single_precision_numbers_keep_their_digits() {
+        for number in [2_147_483_648_f32, -123_456_792.0, 3e30, 5.0] {
+            let value = Value::encode(&number).unwrap();
+            for text in [value.to_string(), serde_json::to_string(&value).unwrap()] {
+                assert_eq!(text.parse(), Ok(f64::from(number)));
+            }
+            assert!(value.means_the_same_as(&Value::encode(&f64::from(number)).unwrap()));
+            assert_eq!(Value::encode(&value).unwrap(), value);
+        }
+    }
+
+    #[test]
+    fn nested_bytes_are_not_cut_either() {
+        #[derive(Deserialize, PartialEq, Debug)]
+        struct Id([u8; 2]);
+        #[derive(Deserialize, PartialEq, Debug)]
+        enum Variant {
+            Newtype(Option<Id>),
+            Tuple(u8, u8),
+            Struct { low: u8, high: u8 },
+        }
+        for name in ["Newtype", "Tuple", "Struct"] {
+            for (bytes, fits) in [(&b"a"[..], false), (b"ab", true), (b"abc", false)] {
+                let variant = BTreeMap::from([(name, Value::encode(bytes).unwrap())]);
+                let value = Value::encode(&BTreeMap::from([("list", [variant])])).unwrap();
+                let decoded = value.decode::<BTreeMap<String, Vec<Variant>>>();
+                assert_eq!(decoded.is_ok(), fits, "{value}: {decoded:?}");
+            }
+        }
     }
 
     #[test]

@@ -4,6 +4,8 @@
 //! and [`Reader`] reads them to the end, so there is no count that an attacker could forge to make
 //! the decoder reserve memory.
 
+mod whole;
+
 use std::marker::PhantomData;
 use std::ops::RangeInclusive;
 
@@ -11,6 +13,8 @@ use serde::Serialize;
 use serde::de::{DeserializeOwned, DeserializeSeed};
 
 use crate::redact::hide_value;
+
+use whole::Whole;
 
 /// The maximum nesting depth of a value. `rmp_serde`'s default of 1,024 needs a megabyte of stack.
 pub(crate) const MAX_DEPTH: usize = 64;
@@ -32,7 +36,7 @@ pub(crate) fn write_named<T: Serialize + ?Sized>(
 
 /// Decodes all of `bytes`. Trailing bytes are an error; `rmp_serde::from_slice` ignores them.
 pub(crate) fn read_all<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
-    read_all_seed(bytes, PhantomData)
+    read_all_seed(bytes, Whole(PhantomData))
 }
 
 /// [`read_all`] for a type that needs a seed to be decoded.
