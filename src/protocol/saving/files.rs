@@ -3,6 +3,7 @@
 use std::io;
 
 use crate::member::PeerAddr;
+use crate::protocol::replication::shared::SET_ASIDE;
 use crate::protocol::saving::log::{Frame, Log, Tail, Unreadable};
 
 /// The remembered peers.
@@ -80,9 +81,22 @@ impl Files {
     }
 
     pub(super) fn write_peers(&mut self, disk: &mut dyn Disk, peers: Frame) -> io::Result<()> {
-        let (_, bytes) = Tail::create(&self.cluster, peers, 0);
+        self.write_once(disk, PEERS, peers)
+    }
+
+    pub(super) fn write_set_aside(&mut self, disk: &mut dyn Disk, keys: Frame) -> io::Result<()> {
+        self.write_once(disk, SET_ASIDE, keys)
+    }
+
+    fn write_once(
+        &mut self,
+        disk: &mut dyn Disk,
+        name: &'static str,
+        frame: Frame,
+    ) -> io::Result<()> {
+        let (_, bytes) = Tail::create(&self.cluster, frame, 0);
         self.written += bytes.len();
-        disk.replace(PEERS, bytes)
+        disk.replace(name, bytes)
     }
 
     /// Appends changes to the table's file. Returns `false` if it takes a snapshot to save them.

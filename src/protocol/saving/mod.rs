@@ -61,6 +61,8 @@ pub(crate) struct Saver {
     /// The last change that a writer is waiting for.
     wanted: u64,
     restored: Option<Restored>,
+    /// Values that must be in a file of their own before their tombstones are saved.
+    set_aside: Option<TableSnapshot>,
     /// When the check or save in progress began.
     began: Option<Instant>,
     next_check: Instant,
@@ -150,6 +152,11 @@ impl Saver {
         let downtime =
             if is_clock_wrong { Downtime::Unknown } else { Downtime::Counted(age(latest)) };
         shared::guess_ttls(cx, u64::MAX, downtime);
+        cx.table.note_absence(if is_clock_wrong {
+            u64::MAX
+        } else {
+            wall_ms.saturating_mul(1_000)
+        });
         self.saved = cx.table.changes();
         if latest.saved_ms >= YEAR_2020_MS {
             self.restored = Some(Restored {
@@ -229,11 +236,12 @@ impl Saver {
     /// Returns what needs saving, if anything. Pass it to [`Saver::end`] afterward.
     pub(super) fn begin(
         &mut self,
-        cx: &Context,
+        cx: &mut Context,
         now: Instant,
         wall_ms: u64,
         peers: String,
     ) -> Option<Save> {
+        self.set_aside = cx.table.take_set_aside().or(self.set_aside.take());
         self.next_check = now + PERIOD;
         let wall_ms = self.plausible_time(now, wall_ms);
         let keys = self.keys_to_save(cx, epoch_ms(now, wall_ms));
@@ -249,6 +257,7 @@ impl Saver {
             wall_ms,
             change: if keys.is_some() { cx.table.changes() } else { self.saved },
             peers: needs_peers.then_some(peers),
+            set_aside: self.set_aside.clone(),
             keys,
         })
     }
@@ -363,6 +372,7 @@ impl Saver {
 
     fn on_succeeded(&mut self, save: &Save, out: &mut Output) {
         self.saved = save.change;
+        self.set_aside = None;
         if save.peers.is_some() {
             self.peers = save.peers.clone();
         }
@@ -392,6 +402,7 @@ pub(crate) struct Save {
     wall_ms: u64,
     change: u64,
     peers: Option<String>,
+    set_aside: Option<TableSnapshot>,
     keys: Option<Keys>,
 }
 
@@ -409,6 +420,9 @@ impl Save {
         let frame = |body| Frame { saved_ms: self.wall_ms, body };
         if let Some(peers) = self.peers.clone() {
             self.files.write_peers(disk, frame(peers.into_bytes()))?;
+        }
+        if let Some(values) = &self.set_aside {
+            self.files.write_set_aside(disk, frame(encode_table(values, 0, self.now)))?;
         }
         let Some(keys) = &mut self.keys else { return Ok(()) };
         let changes_after = |change| frame(encode_table(&keys.table, change, self.now));

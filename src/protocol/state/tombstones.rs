@@ -48,6 +48,24 @@ impl Tombstones {
         self.kept.iter_after(&(time, Key::from(""))).nth(KEPT_EXPIRIES / 2).is_some()
     }
 
+    /// The time of the oldest deletion that is kept, if there are enough to have displaced one. Half
+    /// as many count here too.
+    pub(super) fn horizon(&self) -> Option<u64> {
+        let (oldest, _) = self.kept.first_key()?;
+        (self.kept.len() > KEPT_DELETIONS / 2).then_some(*oldest)
+    }
+
+    /// The time of the newest tombstone.
+    pub(super) fn latest(&self) -> Option<u64> {
+        self.kept.last_key().map(|(time, _)| *time)
+    }
+
+    /// Whether a tombstone from exactly this time is kept.
+    pub(super) fn has_one_at(&self, time: u64) -> bool {
+        let first = (time, Key::from(""));
+        self.kept.iter_from(&first).next().is_some_and(|((found, _), ())| *found == time)
+    }
+
     /// Adds a tombstone. Returns the key of one that is no longer among the newest.
     pub(super) fn insert(&mut self, key: &Key, tombstone: &SharedRecord) -> Option<Key> {
         self.len += 1;

@@ -6,10 +6,12 @@
 
 mod receipts;
 mod writes;
+mod forgotten;
 mod pull;
 mod announcements;
 mod repair;
 
+pub(crate) use forgotten::SET_ASIDE;
 pub(crate) use receipts::{Receipts, not_replicated};
 pub(crate) use repair::Repair;
 pub use writes::SharedChange;

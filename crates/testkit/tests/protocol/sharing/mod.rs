@@ -9,6 +9,7 @@ mod backups;
 mod costs;
 mod deletion;
 mod disk;
+mod forgotten;
 mod handover;
 mod identity;
 mod log;

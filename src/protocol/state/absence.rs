@@ -1,0 +1,40 @@
+//! Tells whether a saved table has missed deletions that other tables have since forgotten.
+//!
+//! Times are those of the writes, in microseconds since 1970.
+
+use crate::protocol::state::sorted::SortedMap;
+use crate::value::Key;
+
+/// The time in which a table that came from a disk has seen no deletions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Absence {
+    /// The latest deletion on the disk, or 0.
+    pub(crate) from: u64,
+    /// When the table was loaded.
+    pub(crate) until: u64,
+}
+
+impl Absence {
+    /// Whether a table with this [horizon](History::horizon) only remembers deletions that are
+    /// later than the saved ones, so that those in between may be in neither table.
+    pub(crate) fn leaves_gap_before(self, horizon: u64) -> bool {
+        self.from < horizon && horizon < self.until
+    }
+}
+
+/// Which deletions a table may not know of.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct History {
+    /// The oldest deletion that it remembers, if it may have forgotten earlier ones.
+    pub(crate) horizon: Option<u64>,
+    pub(crate) absence: Option<Absence>,
+}
+
+/// A check of a table's old values against the peers that have forgotten what it has missed.
+#[derive(Debug)]
+pub(super) struct Audit {
+    /// Values that were written before this time are in doubt.
+    pub(super) horizon: u64,
+    /// The keys that such a peer still has.
+    pub(super) confirmed: SortedMap<Key, ()>,
+}
