@@ -46,6 +46,9 @@ pub struct Builder {
     transport: Option<Arc<dyn Transport>>,
     /// Whether the application chose the bind address.
     has_bind: bool,
+    has_read_environment: bool,
+    /// The agent and the bindings wait for the join themselves, so their node's reads never do.
+    is_for_front_end: bool,
     /// The first invalid setting. [`Builder::start`] returns it.
     error: Option<Error>,
     /// A closure, so that only the programs that use a key file contain the code for it.
@@ -88,7 +91,13 @@ impl Config {
 #[doc(hidden)]
 impl From<Config> for Builder {
     fn from(config: Config) -> Builder {
-        Builder { config, has_bind: true, open_storage: Some(saver::open), ..Builder::default() }
+        Builder {
+            config,
+            has_bind: true,
+            is_for_front_end: true,
+            open_storage: Some(saver::open),
+            ..Builder::default()
+        }
     }
 }
 
@@ -457,9 +466,9 @@ impl Builder {
     /// later call to [`seed`](Builder::seed) adds to the list. A later call to
     /// [`limits`](Builder::limits) or [`detector`](Builder::detector) replaces all of its fields.
     ///
-    /// Empty variables count as unset, and a misspelled one causes a warning. The variables of
-    /// services, such as `GRAPEVINE_LISTEN`, are ignored. [`Builder::start`] fails if a variable
-    /// asks something of the node that it can't do:
+    /// Empty variables count as unset, and a misspelled one causes a warning. A service that
+    /// runs on this node reads its own variables, such as `GRAPEVINE_PIN`, too. [`Builder::start`]
+    /// fails if a variable asks something of the node that it can't do:
     ///
     /// - `GRAPEVINE_KEY_FILE` if it is empty, or without the `encryption` feature
     /// - an unknown variable that seems to be about encryption, such as `GRAPEVINE_KEYFILE`
@@ -477,6 +486,7 @@ impl Builder {
     /// public API.
     #[doc(hidden)]
     pub fn read_variables(mut self) -> Self {
+        self.has_read_environment = true;
         for Field { setting, .. } in NODE {
             self = match settings::read_variable(setting.name) {
                 // As with the agent, the first node of a cluster may be given an empty list.
@@ -498,6 +508,12 @@ impl Builder {
         self.has_bind
     }
 
+    /// Whether [`Builder::settings_from_env`] was called. Not public API.
+    #[doc(hidden)]
+    pub fn has_read_environment(&self) -> bool {
+        self.has_read_environment
+    }
+
     /// Returns the settings, or the first invalid one.
     #[cfg(feature = "sim")]
     pub(crate) fn into_config(self) -> Result<Config, Error> {
@@ -517,7 +533,8 @@ impl Builder {
     /// Starts the node.
     ///
     /// This returns as soon as the socket is bound, and the node joins the cluster in the
-    /// background. Call [`Node::wait_joined`] if you need the cluster's state before you continue.
+    /// background. [Reads](Node#reading) wait for that during the first 10 seconds. Call
+    /// [`Node::wait_joined`] to wait longer, or to find out whether it has worked.
     ///
     /// There is one case in which this blocks on DNS: the node binds to all addresses, the host has
     /// several, and the seeds' hostnames must be resolved to decide which one to advertise. After
@@ -543,7 +560,7 @@ impl Builder {
     ///
     /// Subscribe inside `prepare` to be sure of receiving every event. A nearby seed can respond
     /// within a millisecond, so a subscription created after [`Builder::start`] may miss the first
-    /// few.
+    /// few. The node can't join before `prepare` returns, so reads in it don't wait.
     ///
     /// ```
     /// use grapevine_cluster::{Event, EventFilter, Node};
@@ -580,6 +597,15 @@ impl Builder {
         };
         let fixed_port = if transport.has_fixed_port() { transport.local_addr().port() } else { 0 };
         self.config.bind.set_port(fixed_port);
+        let prepare = |node: &Node| {
+            if !self.is_for_front_end {
+                let _ = node.inner.early_reads.should_wait.set(());
+            }
+            if self.has_read_environment {
+                let _ = node.inner.has_read_environment.set(());
+            }
+            prepare(node)
+        };
         let (node, prepared) = Node::start(self.config, transport, self.open_storage, prepare)?;
         if let Some(follow_key_file) = self.follow_key_file {
             follow_key_file(&node)?;

@@ -3,7 +3,7 @@
 use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::Core;
-use crate::value::{IntoValue, Value};
+use crate::value::{IntoValue, RESERVED_PREFIX, Value};
 
 /// Selects members for [`Node::members`](crate::node::Node::members) and
 /// [`Node::owners`](crate::node::Node::owners). A member must match every condition.
@@ -96,10 +96,15 @@ impl MemberFilter {
         self
     }
 
-    /// Whether it looks for members with a certain zone or keys, rather than listing them.
+    /// Whether it looks for members with a certain zone or application keys.
     pub(super) fn is_search(&self) -> bool {
-        use Condition::{HoldsItsName, IsPeer, State};
-        self.conditions.iter().any(|it| !matches!(it, State(_) | IsPeer | HoldsItsName))
+        self.conditions.iter().any(|condition| match condition {
+            Condition::State(_) | Condition::IsPeer | Condition::HoldsItsName => false,
+            Condition::Zone(_) => true,
+            Condition::HasKey(key) | Condition::HasValue { key, .. } => {
+                !key.starts_with(RESERVED_PREFIX)
+            }
+        })
     }
 
     pub(super) fn selects(&self, core: &Core, now: Instant, peer: PeerAddr) -> bool {

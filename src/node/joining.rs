@@ -6,7 +6,6 @@ use crate::error::Error;
 use crate::node::Node;
 use crate::protocol::JoinId;
 use crate::protocol::context::symptoms::Symptom;
-use crate::protocol::logging::Subject;
 
 impl Node {
     /// Blocks until this node has joined the cluster or `timeout` elapses.
@@ -83,13 +82,9 @@ impl Node {
         if let Some(threads) = self.threads() {
             threads.review_address_with(seeds);
         }
-        let id = self.write(|core, now, out| core.begin_join(now, seeds, out))?;
-        let result = self.wait_for_join(Some(id), timeout, is_canceled);
-        self.inner.backend.act(|core, _, _| core.end_join(id));
-        if let Err(error @ Error::NotJoined { .. }) = &result {
-            self.explain(|core, now, out| {
-                core.log(now, Symptom::NotJoined, out, format_args!("`join` has ended: {error}"));
-            });
+        let result = self.join_through(seeds, timeout, is_canceled);
+        if let Some(threads) = self.threads() {
+            threads.review_address_without(seeds);
         }
         result
     }
@@ -101,18 +96,21 @@ impl Node {
         self.with_core(|core, now| core.is_join_overdue(now))
     }
 
-    /// Warns, once, if the application searches the cluster's state before it has arrived, without
-    /// ever having waited. Reads can't fail, so the incomplete result would go unnoticed.
-    pub(crate) fn warn_if_joining(&self) {
-        let is_first = self.inner.early_read_check.set(()).is_ok();
-        if is_first && !self.with_core(|core, _| core.has_joined(None)) {
-            log::warn!(
-                target: Subject::Join.target(),
-                "node {} was read before it had joined its cluster, so members and keys may be \
-                 missing from the result; call `wait_joined` first",
-                self.addr()
-            );
+    fn join_through(
+        &self,
+        seeds: &[String],
+        timeout: Duration,
+        is_canceled: &dyn Fn() -> bool,
+    ) -> Result<(), Error> {
+        let id = self.write(|core, now, out| core.begin_join(now, seeds, out))?;
+        let result = self.wait_for_join(Some(id), timeout, is_canceled);
+        self.inner.backend.act(|core, _, _| core.end_join(id));
+        if let Err(error @ Error::NotJoined { .. }) = &result {
+            self.explain(|core, now, out| {
+                core.log(now, Symptom::NotJoined, out, format_args!("`join` has ended: {error}"));
+            });
         }
+        result
     }
 
     fn wait_for_join(

@@ -9,7 +9,8 @@ use crate::node::backend::Backend;
 use crate::protocol::layer::{Layer, Maps};
 use crate::runtime::subscription::{Published, Subscription};
 
-/// How long a write through a layer waits for the node to join.
+/// How long a write through a layer waits for the node to join, and for how long after the node's
+/// start reads do.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Node {

@@ -2,6 +2,7 @@
 
 pub(crate) mod backend;
 pub(crate) mod builder;
+pub(crate) mod early_reads;
 pub(crate) mod entry;
 mod extension;
 mod filter;
@@ -49,6 +50,7 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{Name, PeerAddr};
 use crate::node::backend::Backend;
+use crate::node::early_reads::{Callback, EarlyReads};
 use crate::protocol::logging::{Subject, may_warn};
 use crate::protocol::{Core, Output};
 use crate::runtime::advertise::{self, Chooser};
@@ -128,8 +130,9 @@ struct Inner {
     listeners: Mutex<Vec<std::sync::Weak<plaintext::Listener>>>,
     /// The services that a leave has to drain first.
     services: Mutex<Vec<std::sync::Weak<dyn leaving::Drain>>>,
-    /// Completed once there is no more reason to warn about reads before the join.
-    early_read_check: OnceLock<()>,
+    early_reads: EarlyReads,
+    /// Set if the node's builder has read the environment.
+    has_read_environment: OnceLock<()>,
 }
 
 impl Node {
@@ -173,7 +176,7 @@ impl Node {
         }
         let node = Node::with_socket(Backend::Threads(runtime.clone()), bound, socket);
         // Dropping the node isn't enough, because `prepare` may have kept a clone.
-        let prepared = prepare(&node).inspect_err(|_| node.stop())?;
+        let prepared = Callback::Prepare.run(|| prepare(&node)).inspect_err(|_| node.stop())?;
         node.ensure_running()?;
         runtime.start_clock();
         let threads = runtime::start(&runtime, storage)?;
@@ -215,7 +218,8 @@ impl Node {
             gossip_socket,
             listeners: Mutex::default(),
             services: Mutex::default(),
-            early_read_check: OnceLock::new(),
+            early_reads: EarlyReads::default(),
+            has_read_environment: OnceLock::new(),
             backend: Arc::new(backend),
         };
         Node { inner: Arc::new(inner) }
@@ -290,11 +294,12 @@ impl Node {
     ///
     /// `condition` runs on the calling thread: once immediately, again after every event, and one
     /// last time at the timeout. Changes that produce no event, such as a counter in
-    /// [`Node::stats`] going up, don't trigger a check.
+    /// [`Node::stats`] going up, don't trigger a check. Reads in `condition` return what the node
+    /// has so far, without waiting for the join.
     pub fn wait_until(&self, timeout: Duration, mut condition: impl FnMut(&Node) -> bool) -> bool {
         // An application that waits knows that the cluster's state takes time to arrive.
-        let _ = self.inner.early_read_check.set(());
-        self.inner.backend.wait_until(timeout, &mut || condition(self))
+        let _ = self.inner.early_reads.needs_no_warning.set(());
+        self.inner.backend.wait_until(timeout, &mut || Callback::Condition.run(|| condition(self)))
     }
 
     /// Makes every [`Node::wait_until`] check its condition again. Not public API.
@@ -303,6 +308,12 @@ impl Node {
         if let Some(threads) = self.threads() {
             threads.notify();
         }
+    }
+
+    /// Whether the node was started with [`Builder::settings_from_env`]. Not public API.
+    #[doc(hidden)]
+    pub fn has_read_environment(&self) -> bool {
+        self.inner.has_read_environment.get().is_some()
     }
 
     /// Returns a snapshot of this node's counters.

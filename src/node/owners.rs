@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::member::{Name, PeerAddr, weights_for};
 use crate::node::Node;
+use crate::node::early_reads::Awaited;
 use crate::node::filter::MemberFilter;
 use crate::zone::Zone;
 
@@ -32,6 +33,9 @@ impl Node {
     /// fails, only its share of the keys moves (rendezvous hashing; Thaler and Ravishankar, 1998).
     /// The result depends on member names, so a member that comes back under the same name at a new
     /// address gets its keys back.
+    ///
+    /// Right after the start, this [waits for the join](Node#reading). A node that hasn't joined
+    /// owns nothing, so the result can be empty.
     ///
     /// This is not a lock: nodes may disagree for a few seconds after a membership change, and each
     /// side of a partition assigns all keys. To run jobs, start from the `jobs` example. For many
@@ -97,11 +101,14 @@ impl Node {
     /// ```
     pub fn candidates(&self, filter: impl Borrow<MemberFilter>) -> Candidates {
         let filter = filter.borrow();
-        self.warn_if_joining();
+        self.before_read(Awaited::Members);
         let mut candidates = Vec::new();
         self.inner.backend.read_in_turn(|core, now| {
             let members = core.members();
-            for peer in members.listed_alive().filter(|peer| filter.selects(core, now, *peer)) {
+            // On its own, a joining node would claim every key.
+            let excluded = (self.guards_early_reads() && !core.has_joined(None)).then(|| core.me());
+            let eligible = members.listed_alive().filter(|peer| Some(*peer) != excluded);
+            for peer in eligible.filter(|peer| filter.selects(core, now, *peer)) {
                 candidates.push((peer, members.name(peer), members.zone(peer).copied()));
             }
         });

@@ -8,6 +8,7 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{Member, Name, PeerAddr};
 use crate::node::Node;
+use crate::node::early_reads::Awaited;
 use crate::node::entry::{Entry, MemberSnapshot};
 use crate::node::filter::MemberFilter;
 use crate::protocol::Core;
@@ -15,13 +16,19 @@ use crate::value::{RESERVED_PREFIX, Value};
 
 /// # Reading
 ///
-/// Reads are served from this node's copy of the cluster state and never wait for the network. If
+/// Reads are served from this node's copy of the cluster state. If
 /// you ask for a member by [`Name`] or address, you get its last known state, even if it has failed
 /// or left. If you search for keys, you only get results from live members. Either way, this node
 /// is treated like any other member.
 ///
-/// The copy is incomplete until the node has joined. If you search it before then without having
-/// called [`Node::wait_joined`] or [`Node::wait_until`], the node logs a warning.
+/// The copy is incomplete until the node has joined, so a read that could miss a key waits for the
+/// join, but only until 10 seconds after the node's start. From then on, [`Node::get`] fails for a
+/// key that hasn't arrived, and the other reads return what there is and log a warning. Once the
+/// node has joined, reads never wait for the network.
+///
+/// Reads of this node's own keys or of reserved keys don't wait, and neither does listing the
+/// members by their state. Nor do reads in a simulation, in a [condition](Node::wait_until), or in a
+/// logger or transport that runs on the node's threads.
 ///
 /// You get a consistent snapshot of each member, but different members may be read at slightly
 /// different times, so that a large search doesn't block writers or gossip. Reserved keys, which
@@ -44,13 +51,18 @@ impl Node {
     /// for keys that must stay visible across a restart.
     ///
     /// # Errors
-    /// Returns [`Error::Decode`] if the value isn't a valid `T`. The error includes the key.
+    /// - [`Error::Decode`] if the value isn't a valid `T`. The error includes the key.
+    /// - The errors of [`Node::wait_joined`] if the key is missing, and the node still hasn't
+    ///   joined 10 seconds after its start.
     pub fn get<T: DeserializeOwned>(
         &self,
         member: impl Into<Name>,
         key: &str,
     ) -> Result<Option<T>, Error> {
-        let decoded = self.value(member, key).map(|value| value.decode());
+        let name = member.into();
+        let is_final = |value: &Option<Value>| value.is_some() || !self.is_for_peer(&name, key);
+        let value = self.read_or_fail(Awaited::Members, || self.value(&name, key), is_final)?;
+        let decoded = value.map(|value| value.decode());
         decoded.transpose().map_err(|error| error.with_key(key))
     }
 
@@ -79,12 +91,12 @@ impl Node {
     /// ```
     pub fn entries(&self, member: impl Into<Name>) -> Vec<Entry> {
         let name = member.into();
+        if !self.check_joined() && self.is_for_peer(&name, "") {
+            self.before_read(Awaited::Members);
+        }
         let snapshot = self.inner.backend.read_in_turn(|core, now| {
             MemberSnapshot::of(core, now, core.members().select(&name)?, "")
         });
-        if snapshot.is_none() {
-            self.warn_if_joining();
-        }
         snapshot.iter().flat_map(MemberSnapshot::entries).collect()
     }
 
@@ -108,7 +120,7 @@ impl Node {
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn find(&self, prefix: &str) -> Vec<Entry> {
-        self.warn_if_joining();
+        self.before_search(prefix);
         Entry::find(&self.inner.backend, prefix)
     }
 
@@ -122,7 +134,7 @@ impl Node {
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn find_key(&self, key: &str) -> Vec<Entry> {
-        self.warn_if_joining();
+        self.before_search(key);
         self.inner.backend.read_each_alive(|core, now, peer| Entry::read(core, now, peer, key))
     }
 
@@ -167,6 +179,7 @@ impl Node {
         filter: impl Borrow<MemberFilter>,
         prefix: &str,
     ) -> Vec<(Member, Vec<Entry>)> {
+        self.before_search(prefix);
         let snapshots = self.read_selected(filter.borrow(), |core, now, peer| {
             Some((core.peer(now, peer)?, MemberSnapshot::of(core, now, peer, prefix)))
         });
@@ -183,7 +196,7 @@ impl Node {
         read: impl Fn(&Core, Instant, PeerAddr) -> Option<R>,
     ) -> Vec<R> {
         if filter.is_search() {
-            self.warn_if_joining();
+            self.before_read(Awaited::Members);
         }
         let backend = &self.inner.backend;
         let all: Vec<PeerAddr> = backend.read_in_turn(|core, _| {
@@ -198,18 +211,30 @@ impl Node {
         &self,
         name: Name,
         key: &str,
-        read: impl FnOnce(&Core, Instant, PeerAddr) -> Option<R>,
+        read: impl Fn(&Core, Instant, PeerAddr) -> Option<R>,
     ) -> Option<R> {
-        let mut is_own = false;
-        let found = self.with_core(|core, now| {
-            let peer = core.members().select(&name)?;
-            is_own = peer == core.me();
-            read(core, now, peer)
-        });
-        // Extensions read their reserved keys as the members arrive.
-        if found.is_none() && !is_own && !key.starts_with(RESERVED_PREFIX) {
-            self.warn_if_joining();
+        let attempt = || self.with_core(|core, now| read(core, now, core.members().select(&name)?));
+        if self.check_joined() {
+            return attempt();
         }
-        found
+        let found = attempt();
+        if found.is_some() || !self.is_for_peer(&name, key) {
+            return found;
+        }
+        self.before_read(Awaited::Members);
+        attempt()
+    }
+
+    fn before_search(&self, prefix: &str) {
+        if !prefix.starts_with(RESERVED_PREFIX) {
+            self.before_read(Awaited::Members);
+        }
+    }
+
+    /// Whether a key is an application's key on another member. Extensions read their reserved keys
+    /// as the members arrive.
+    fn is_for_peer(&self, name: &Name, key: &str) -> bool {
+        !key.starts_with(RESERVED_PREFIX)
+            && self.with_core(|core, _| core.members().select(name) != Some(core.me()))
     }
 }

@@ -80,7 +80,15 @@ impl Runtime {
     pub(crate) fn review_address_with(self: &Arc<Self>, seeds: &[String]) {
         let Some(chooser) = &self.chooser else { return };
         let mut chooser = chooser.lock();
-        chooser.extra_seeds = Seed::all(seeds);
+        chooser.joins.push(Seed::all(seeds));
+        self.choose_address(chooser);
+    }
+
+    /// Undoes [`Runtime::review_address_with`], unless the join has found a peer.
+    pub(crate) fn review_address_without(self: &Arc<Self>, seeds: &[String]) {
+        let Some(chooser) = &self.chooser else { return };
+        let mut chooser = chooser.lock();
+        chooser.end_join(seeds);
         self.choose_address(chooser);
     }
 
@@ -114,9 +122,9 @@ pub(crate) struct Chooser {
     bound: SocketAddr,
     interface: Option<String>,
     seeds: Vec<Seed>,
-    /// The remembered peers, or the seeds from the latest `Node::join` call. They are used only if
-    /// no configured seed has a route.
-    extra_seeds: Vec<Seed>,
+    remembered: Vec<Seed>,
+    /// The seeds of each `Node::join` call that is under way.
+    joins: Vec<Vec<Seed>>,
     /// This host's usable addresses at the time of the last choice. Listing them fails in a
     /// sandbox without netlink sockets, where only the routes count.
     candidates: io::Result<Vec<Candidate>>,
@@ -139,7 +147,8 @@ impl Chooser {
             bound,
             interface: config.interface.clone(),
             seeds,
-            extra_seeds: Seed::all(remembered),
+            remembered: Seed::all(remembered),
+            joins: Vec::new(),
             candidates: addresses_of_host(bound),
             choice: Choice::Open,
             chosen_at: sync::now(),
@@ -169,7 +178,22 @@ impl Chooser {
     }
 
     fn has_seeds(&self) -> bool {
-        !self.seeds.is_empty() || !self.extra_seeds.is_empty()
+        !self.seeds.is_empty() || !self.extra_seeds().is_empty()
+    }
+
+    /// The seeds that count if no configured seed has a route.
+    fn extra_seeds(&self) -> &[Seed] {
+        self.joins.last().unwrap_or(&self.remembered)
+    }
+
+    fn end_join(&mut self, seeds: &[String]) {
+        let ended = Seed::all(seeds);
+        let is_ended = |join: &Vec<Seed>| {
+            join.iter().map(|seed| &seed.name).eq(ended.iter().map(|seed| &seed.name))
+        };
+        if let Some(index) = self.joins.iter().position(is_ended) {
+            self.joins.remove(index);
+        }
     }
 
     /// Whether the advertised address is only a placeholder.
@@ -178,7 +202,7 @@ impl Chooser {
     }
 
     fn on_resolved(&mut self, name: &str, addrs: &[SocketAddr]) {
-        for seed in self.seeds.iter_mut().chain(&mut self.extra_seeds) {
+        for seed in self.seeds.iter_mut().chain(self.joins.iter_mut().flatten()) {
             if seed.is_hostname && seed.name == name {
                 // Many systems resolve their own hostname to a loopback address, but others don't.
                 let usable = addrs
@@ -227,7 +251,7 @@ impl Chooser {
     fn is_offline(&self) -> bool {
         let anywhere = ANYWHERE.map(|addr| Seed::new(addr.to_owned()));
         let has_remote_seed =
-            self.seeds.iter().chain(&self.extra_seeds).any(|seed| !seed.is_this_host);
+            self.seeds.iter().chain(self.extra_seeds()).any(|seed| !seed.is_this_host);
         has_remote_seed && routes_to(&anywhere, self.bound).is_empty()
     }
 
@@ -252,7 +276,7 @@ impl Chooser {
     /// The addresses from which this host would send to the seeds.
     fn routes(&self) -> Vec<IpAddr> {
         let routes = routes_to(&self.seeds, self.bound);
-        if routes.is_empty() { routes_to(&self.extra_seeds, self.bound) } else { routes }
+        if routes.is_empty() { routes_to(self.extra_seeds(), self.bound) } else { routes }
     }
 
     /// The log message for the current choice.
@@ -540,6 +564,29 @@ mod tests {
             ..Config::default()
         };
         Chooser::start(&config, "0.0.0.0:9000".parse().unwrap(), 9_000, &[])
+    }
+
+    #[test]
+    fn seeds_of_a_join_stop_counting_when_it_ends() {
+        let own = IpAddr::from([10, 9, 0, 1]);
+        let mut chooser = Chooser {
+            bound: (Ipv4Addr::UNSPECIFIED, 9000).into(),
+            interface: None,
+            seeds: Vec::new(),
+            remembered: Vec::new(),
+            joins: Vec::new(),
+            candidates: Ok(vec![(own, "eth0".to_owned())]),
+            choice: Choice::Only(own),
+            chosen_at: sync::now(),
+            addr: (own, 9000).into(),
+        };
+        let [first, second] = ["127.0.0.1:1", "127.0.0.1:2"].map(|seed| [seed.to_owned()]);
+        chooser.joins = vec![Seed::all(&first), Seed::all(&second)];
+        for (ended, expected) in [(first, Ipv4Addr::LOCALHOST.into()), (second, own)] {
+            chooser.end_join(&ended);
+            chooser.choose();
+            assert_eq!(chooser.addr.ip(), expected);
+        }
     }
 
     #[test]

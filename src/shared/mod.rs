@@ -16,6 +16,7 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{Name, milliseconds_if_any};
 use crate::node::backend::Backend;
+use crate::node::early_reads::Awaited;
 use crate::node::layers::JOIN_TIMEOUT;
 use crate::node::{Node, SetOptions, Watch};
 use crate::protocol::state::SharedRecord;
@@ -272,13 +273,15 @@ impl SharedKeys {
     /// Returns the latest value that this node has seen for `key` as a `T`, or `None` if there is
     /// no such key.
     ///
-    /// Reads never wait, so call [`SharedKeys::wait_readable`] first. Until then, a value may be
-    /// missing, or be an outdated one from the disk.
+    /// Until 10 seconds after the node's start, [reads wait](Node#reading) for the keys to become
+    /// [readable](SharedKeys::wait_readable).
     ///
     /// # Errors
-    /// Returns [`Error::Decode`] if the value isn't a valid `T`. The error includes the key.
+    /// - [`Error::Decode`] if the value isn't a valid `T`. The error includes the key.
+    /// - The errors of [`Node::wait_joined`] if the keys still aren't readable by then.
     pub fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, Error> {
-        self.entry(key).map(|entry| entry.decode()).transpose()
+        let entry = self.node.read_or_fail(Awaited::SharedKeys, || self.entry(key), |_| false)?;
+        entry.map(|entry| entry.decode()).transpose()
     }
 
     /// The value of [`SharedKeys::entry`]. Not public API.
@@ -287,15 +290,17 @@ impl SharedKeys {
         self.entry(key).map(|entry| entry.value)
     }
 
-    /// Like [`SharedKeys::get`], but returns the encoded value with its TTL, writer and time.
+    /// Like [`SharedKeys::get`], but returns the encoded value with its TTL, writer and time. Where
+    /// `get` would fail, this returns what the node has so far, and logs a warning.
     pub fn entry(&self, key: &str) -> Option<SharedEntry> {
-        self.node.warn_if_joining();
+        self.node.before_read(Awaited::SharedKeys);
         self.node.with_core(|core, now| SharedEntry::read(core, now, key))
     }
 
-    /// Returns the entries whose keys start with `prefix`, ordered by key.
+    /// Returns the entries whose keys start with `prefix`, ordered by key. It waits and warns like
+    /// [`SharedKeys::entry`].
     pub fn list(&self, prefix: &str) -> Vec<SharedEntry> {
-        self.node.warn_if_joining();
+        self.node.before_read(Awaited::SharedKeys);
         SharedEntry::list(self.node.backend(), prefix)
     }
 

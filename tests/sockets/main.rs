@@ -10,6 +10,7 @@ extern crate grapevine_watchdog;
 mod common;
 
 mod addresses;
+mod early_reads;
 mod ending;
 #[cfg(target_os = "linux")]
 mod event_loops;

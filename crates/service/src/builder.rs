@@ -57,23 +57,29 @@ impl ServiceBuilder {
     ///
     /// Two services on the same node can't see each other's actions, so clone the first
     /// [`Service`](crate::Service) rather than starting a second.
+    ///
+    /// If the node has read its settings from the environment, the service does so too.
     #[must_use]
     pub fn node(mut self, node: &Node) -> Self {
         self.node = Some(node.clone());
-        self
+        if node.has_read_environment() { self.read_own_variables() } else { self }
     }
 
     /// Configures the node that is started along with the service.
     ///
     /// Unless you call [`Builder::bind`], the node gossips on the service's port plus one. If the
     /// service doesn't listen, the node picks a free port on 127.0.0.1, so you need
-    /// [`Builder::bind`] to join members on other hosts.
+    /// [`Builder::bind`] to join members on other hosts. If the node reads its settings from the
+    /// environment, the service does so too, as with [`settings_from_env`](Self::settings_from_env).
     ///
     /// [`ServiceBuilder::start`] fails if you call this twice, or after the node has got settings
     /// from [`setting`](Self::setting) or [`settings_from_env`](Self::settings_from_env).
     #[must_use]
     pub fn gossip(mut self, settings: Builder) -> Self {
         self.has_node_settings = true;
+        if settings.has_read_environment() {
+            self = self.read_own_variables();
+        }
         if self.gossip.replace(settings).is_some() {
             let problem = "the node's settings are given twice; call it once, and before \
                            `setting` or `settings_from_env`";
@@ -328,13 +334,25 @@ impl ServiceBuilder {
         Service::start_bound(self.config, bound, &node)
     }
 
-    fn parse_variables(&mut self) -> Result<(), Error> {
-        self.needs_keys = read_variable("key_file")?.is_some();
+    fn read_own_variables(mut self) -> Self {
+        if let Err(error) = self.parse_own_variables() {
+            self.first_error.get_or_insert(error);
+        }
+        self
+    }
+
+    fn parse_own_variables(&mut self) -> Result<(), Error> {
         for Field { setting, .. } in SERVICE {
             if let Some(text) = read_variable(setting.name)? {
                 self.parse_setting(setting.name, &text)?;
             }
         }
+        Ok(())
+    }
+
+    fn parse_variables(&mut self) -> Result<(), Error> {
+        self.needs_keys = read_variable("key_file")?.is_some();
+        self.parse_own_variables()?;
         let of_the_node = NODE.iter().map(|field| &field.setting);
         check_other_variables(of_the_node.chain(SERVICE.iter().map(|field| &field.setting)))
     }

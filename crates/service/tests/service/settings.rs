@@ -108,6 +108,7 @@ fn variables_are_honored_or_make_the_start_fail() {
         ("LIMITS_KEYS", "0", "limits.keys, limits.keys, own"),
         ("SEED_COMMAND", "true", "seed_command, seed_command, seed_command"),
         ("SERVICE_TIMEOUT", "soon", "own, service.timeout, service.timeout"),
+        ("PIN", "role:api", "pins: 1, 1, 0"),
     ] {
         let inherited =
             env::vars_os().filter(|(it, _)| !it.to_string_lossy().starts_with("GRAPEVINE_"));
@@ -136,4 +137,25 @@ fn print_what_starts() {
         Err(error) => error.to_string(),
     });
     println!("{}", described.join(", "));
+    if env::var_os("GRAPEVINE_PIN").is_some() {
+        print_refusals();
+    }
+}
+
+/// Counts the actions that a pin hides, if only the service's node has read the environment, and
+/// if nothing has.
+fn print_refusals() {
+    let from_env = || Node::builder().settings_from_env();
+    let builders = [
+        Service::builder().gossip(from_env()),
+        Service::builder().node(&from_env().start().unwrap()),
+        Service::builder(),
+    ];
+    let hidden = builders.map(|builder| {
+        let service = builder.listen("127.0.0.1:0").start().unwrap();
+        echo(&service, "role:api", "");
+        echo(&service, "role:admin", "");
+        (2 - service.services()[0].patterns.len()).to_string()
+    });
+    println!("pins: {}", hidden.join(", "));
 }
