@@ -172,6 +172,9 @@ mod process;
 mod hostnames;
 mod instant;
 mod redact;
+mod leftovers;
+#[cfg(feature = "encryption")]
+mod text;
 mod msgpack;
 mod portable;
 mod member;

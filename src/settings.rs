@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use crate::config::{Config, DEFAULT_PORT, check_host, resolve, with_port};
 use crate::error::Error;
+use crate::leftovers::{leftover, leftover_in_path};
 use crate::redact::hide_keys;
 
 /// What the names of our environment variables start with.
@@ -285,15 +286,15 @@ pub const DURATION: Syntax<Duration> =
 const OPTIONAL_DURATION: Syntax<Option<Duration>> =
     single!("DURATION", |text| Some(duration(text)?), |time| (DURATION.show)(time.as_ref()?));
 const NUMBER: Syntax<f64> = single!("X", |text| parsed(text, "a number")?, shown);
-const NAME: Syntax<String> = single!("NAME", |text| text.to_owned(), shown);
+const NAME: Syntax<String> = single!("NAME", |text| name(text)?, shown);
 const OPTIONAL_NAME: Syntax<Option<String>> =
-    single!("NAME", |text| Some(text.to_owned()), Clone::clone);
+    single!("NAME", |text| Some(name(text)?), Clone::clone);
 const BIND_ADDRESS: Syntax<SocketAddr> =
     single!("ADDR", |text| address(&with_port(text.trim(), DEFAULT_PORT))?, shown);
 const ADVERTISED_ADDRESS: Syntax<Option<SocketAddr>> =
     single!("ADDR", |text| Some(address(&with_port(text.trim(), 0))?), ADDRESS.show);
 const DIRECTORY: Syntax<Option<PathBuf>> =
-    single!("DIR", |text| Some(text.into()), |path| shown(&path.as_ref()?.display()));
+    single!("DIR", |text| Some(path(text)?), |path| shown(&path.as_ref()?.display()));
 const SEEDS: Syntax<Vec<String>> = Syntax {
     form: "HOST:PORT",
     parse: |seeds, text| {
@@ -348,7 +349,8 @@ fn parsed<T: FromStr>(text: &str, expected: &str) -> Result<T, String> {
     text.trim().parse().map_err(|_| format!("{text:?} is not {expected}"))
 }
 
-fn switch(text: &str) -> Result<bool, String> {
+/// Parses a switch.
+pub fn switch(text: &str) -> Result<bool, String> {
     match text.trim().to_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
@@ -357,11 +359,30 @@ fn switch(text: &str) -> Result<bool, String> {
 }
 
 fn address(text: &str) -> Result<SocketAddr, String> {
+    let text = &name(text.trim())?;
     check_host(text)?;
-    resolve(text)
+    resolve(text.as_str())
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
+/// Parses a name, which is taken as it is unless an environment file has left something in it.
+pub fn name(text: &str) -> Result<String, String> {
+    leftover(text).map_or_else(|| Ok(text.to_owned()), |problem| Err(format!("{text:?} {problem}")))
+}
+
+/// Parses a path, like a [`name`].
+pub fn path(text: &str) -> Result<PathBuf, String> {
+    leftover_in_path(text)
+        .map_or_else(|| Ok(text.into()), |problem| Err(format!("{text:?} {problem}")))
+}
+
+/// Parses a duration, such as `500ms` or `1h 30m`.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    // To humantime, this unit means months.
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        let minutes = text.trim().replace('M', "m");
+        let months = text.trim().replace('M', "months");
+        return Err(format!("{text:?} is ambiguous; write {minutes} for minutes, or {months}"));
+    }
     let advice = |error| format!("{text:?}: {error}; write a duration like 500ms or 10s");
     humantime::parse_duration(text).map_err(advice)
 }

@@ -15,7 +15,11 @@ use crate::protocol::saving::IN_USE;
 
 // Parsing and checking settings.
 pub use crate::config::{at_most, check_host, resolve, with_port};
+pub use crate::leftovers::{ends_with_comment, leftover, leftover_in_path};
 pub use crate::seed_lookup::SeedLookup;
+// Reading files, pipes and the output of commands.
+#[cfg(feature = "encryption")]
+pub use crate::text::{NotText, decode_lossy, decode_text};
 // Keeping secrets out of errors and logs.
 pub use crate::redact::{hide_keys, hide_value, is_key};
 // Distrusting other users of the host.

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use clap::builder::{FalseyValueParser, Resettable};
+use clap::builder::{PathBufValueParser, Resettable, StringValueParser, TypedValueParser};
 use clap::{
     Arg, ArgAction, ArgMatches, Args as Group, CommandFactory, FromArgMatches, Parser, Subcommand,
     ValueHint,
 };
 use clap_complete::Shell;
-use grapevine_cluster::settings::BOOLEAN;
+use grapevine_cluster::settings::{self, BOOLEAN, duration, name, switch};
 use grapevine_embed::settings::Settings;
 use log::LevelFilter;
 
@@ -115,11 +115,21 @@ fn without_empty_variable(arg: Arg) -> Arg {
     if is_empty { arg.env(Resettable::Reset) } else { arg }
 }
 
+/// Checks a path like the library's settings, but also accepts one that isn't UTF-8.
+fn path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| settings::path(&path.to_string_lossy()).map(|_| path))
+}
+
+/// Drops the carriage returns of Windows lines, which the shell would take as part of a word.
+fn unix_lines(command: &str) -> String {
+    command.replace("\r\n", "\n").trim_end_matches('\r').to_owned()
+}
+
 fn not_blank(text: &str) -> Result<String, &'static str> {
     if text.trim().is_empty() {
         return Err("it is blank; give a command, or leave the setting out");
     }
-    Ok(text.to_owned())
+    Ok(unix_lines(text))
 }
 
 /// Checks what `env_logger` would ignore, or mistake for a target.
@@ -233,7 +243,7 @@ pub struct CallArgs {
     #[arg(value_name = "JSON")]
     pub message: Option<String>,
     /// The timeout for the call [default: the agent's --service-timeout].
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub timeout: Option<Duration>,
     /// Extra data for the handler and any calls it makes, as a JSON object (custom$ in Seneca).
     #[arg(long, value_name = "JSON")]
@@ -295,7 +305,7 @@ pub enum Command {
         #[arg(value_name = "SEED", required = true, value_delimiter = ',')]
         seeds: Vec<String>,
         /// How long to wait, up to 1h.
-        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "10s")]
+        #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "10s")]
         timeout: Duration,
         #[command(flatten)]
         client: ClientArgs,
@@ -305,7 +315,7 @@ pub enum Command {
     /// If the wait times out, the error explains what happened with each seed.
     WaitJoined {
         /// How long to wait, up to 1h.
-        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
         #[arg(default_value = "10s")]
         timeout: Duration,
         #[command(flatten)]
@@ -338,7 +348,7 @@ pub enum Command {
         /// The member's name or ADDRESS:PORT.
         member: String,
         /// How long to wait for a response, up to 1h.
-        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "2s")]
+        #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "2s")]
         timeout: Duration,
         #[command(flatten)]
         client: ClientArgs,
@@ -378,7 +388,7 @@ pub enum Command {
         value: ValueArgs,
         /// Expire the key after this long, such as 10s or 500ms; 0s removes it immediately
         /// [default: never].
-        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Option<Duration>,
         #[command(flatten)]
         client: ClientArgs,
@@ -419,7 +429,7 @@ pub enum Command {
         /// How long to keep passing a member's entries to the --exec command after that member
         /// leaves, fails or restarts, in case they come back, up to 1h. Keys that were deleted or
         /// withdrawn never linger.
-        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
         #[arg(default_value = "5s", requires = "exec")]
         linger: Duration,
     },
@@ -491,6 +501,7 @@ pub enum Command {
     Keygen {
         /// Write the key to a new file that only you can read, instead of printing it.
         #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+        #[arg(value_parser = path())]
         output: Option<PathBuf>,
     },
     /// List or change the agent's encryption keys.
@@ -527,11 +538,11 @@ pub struct AnnounceArgs {
     #[arg(default_value_t = 1, requires = "check")]
     pub check_failures: u32,
     /// The pause between checks, 1ms to 1h.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
     #[arg(default_value = "1s", requires = "check")]
     pub check_interval: Duration,
     /// How long a check may run before it is killed and counted as failed, 1ms to 1h.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
     #[arg(default_value = "5s", requires = "check")]
     pub check_timeout: Duration,
     #[command(flatten)]
@@ -552,7 +563,7 @@ pub struct WatchArgs {
     #[arg(long, value_name = "COMMAND", conflicts_with = "json", value_parser = shell_command)]
     pub exec: Option<String>,
     /// How long the --exec command may run before it is killed and counted as failed, 1ms to 1h.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
     #[arg(default_value = "30s", requires = "exec")]
     pub exec_timeout: Duration,
     #[command(flatten)]
@@ -569,7 +580,7 @@ pub enum SharedCommand {
         value: ValueArgs,
         /// Expire the key after this long, such as 10s or 500ms; 0s removes it immediately
         /// [default: never].
-        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Option<Duration>,
         #[command(flatten)]
         args: SharedWriteArgs,
@@ -641,7 +652,7 @@ fn shell_command(text: &str) -> Result<String, &'static str> {
     if text.trim().is_empty() {
         return Err("the command is empty; check for an unset shell variable");
     }
-    Ok(text.to_owned())
+    Ok(unix_lines(text))
 }
 
 /// Refuses an empty key, which usually comes from a mistake in a script.
@@ -682,7 +693,7 @@ pub struct SharedWriteArgs {
     #[arg(long)]
     pub no_wait: bool,
     /// How long to wait for the agent to join and for another member to receive a copy, up to 1h.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
     #[arg(default_value = "10s")]
     pub timeout: Duration,
     #[command(flatten)]
@@ -696,7 +707,7 @@ pub struct FilterArgs {
     #[arg(value_name = "KEY[=VALUE]")]
     pub entries: Vec<String>,
     /// Select only members in this zone.
-    #[arg(long)]
+    #[arg(long, value_parser = name)]
     pub zone: Option<String>,
 }
 
@@ -785,6 +796,7 @@ pub struct ControlArgs {
     /// The agent's control socket [default: your agent on the port implied by GRAPEVINE_BIND or
     /// GRAPEVINE_LISTEN; without those, your agent on port 9000, or else the system service].
     #[arg(long, env = "GRAPEVINE_CONTROL", value_name = "PATH", value_hint = ValueHint::FilePath)]
+    #[arg(value_parser = path())]
     pub control: Option<PathBuf>,
 }
 
@@ -803,6 +815,7 @@ pub struct AgentArgs {
     /// Read settings from this TOML file. Options override the environment, which overrides the
     /// file. SIGHUP reloads `set` and `log`.
     #[arg(long, env = "GRAPEVINE_CONFIG", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(value_parser = path())]
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub settings: SettingArgs,
@@ -823,7 +836,7 @@ pub struct AgentArgs {
     pub log: Option<String>,
     /// Log which shared keys this agent's clients change or delete, without values, at the level
     /// `info`. After a burst of 100, the limit for each kind of write is one a second.
-    #[arg(long, env = "GRAPEVINE_LOG_SHARED_WRITES", value_parser = FalseyValueParser::new())]
+    #[arg(long, env = "GRAPEVINE_LOG_SHARED_WRITES", value_parser = switch)]
     pub log_shared_writes: bool,
     /// The time limit for calls in progress to finish, and then again for leaving the cluster, up
     /// to 1h [default: 25s for calls; for leaving, one interval, clamped to between 5s and 30s, and
@@ -832,19 +845,20 @@ pub struct AgentArgs {
         long,
         env = "GRAPEVINE_LEAVE_TIMEOUT",
         value_name = "DURATION",
-        value_parser = humantime::parse_duration
+        value_parser = duration
     )]
     pub leave_timeout: Option<Duration>,
     /// Where to create the control socket [default: grapevine-PORT.sock in XDG_RUNTIME_DIR, or in a
     /// private directory under TMPDIR; none with --stdio or port 0].
     #[arg(long, env = "GRAPEVINE_CONTROL", value_name = "PATH", value_hint = ValueHint::FilePath)]
+    #[arg(value_parser = path())]
     pub control: Option<PathBuf>,
     /// Let this Unix group, given by name or ID, use the control socket. The group also needs
     /// access to the directory that contains the --control path.
-    #[arg(long, env = "GRAPEVINE_CONTROL_GROUP", value_name = "GROUP")]
+    #[arg(long, env = "GRAPEVINE_CONTROL_GROUP", value_name = "GROUP", value_parser = name)]
     pub control_group: Option<String>,
     /// Print events as JSON, one per line. Without this, key events go only to a terminal.
-    #[arg(long, env = "GRAPEVINE_JSON", value_parser = FalseyValueParser::new())]
+    #[arg(long, env = "GRAPEVINE_JSON", value_parser = switch)]
     pub json: bool,
     /// Speak the line protocol over standard input and output. The agent leaves when its input is
     /// closed.
@@ -858,7 +872,7 @@ pub struct AgentArgs {
     #[arg(long)]
     pub check: bool,
     /// Serve metrics, a health check and a status web page at this address, such as 127.0.0.1:9100.
-    #[arg(long, env = "GRAPEVINE_HTTP", value_name = "ADDR")]
+    #[arg(long, env = "GRAPEVINE_HTTP", value_name = "ADDR", value_parser = name)]
     pub http: Option<String>,
     /// A file containing the token that HTTP clients must send, except to /health. Required unless
     /// the --http address is a loopback address.
@@ -873,6 +887,7 @@ pub struct AgentArgs {
     /// input, and prints the result as a JSON object or array. Can be repeated; the environment
     /// variable holds a single value.
     #[arg(long, env = "GRAPEVINE_SERVE", value_name = "PATTERN=COMMAND")]
+    #[arg(value_parser = StringValueParser::new().map(|text| unix_lines(&text)))]
     pub serve: Vec<String>,
     /// How many --serve commands may run concurrently for each pattern, 1 to 64. Additional calls
     /// wait their turn.
@@ -883,13 +898,14 @@ pub struct AgentArgs {
         long,
         env = "GRAPEVINE_SERVE_TIMEOUT",
         value_name = "DURATION",
-        value_parser = humantime::parse_duration,
+        value_parser = duration,
         default_value = "10s"
     )]
     pub serve_timeout: Duration,
     /// A shell command to run for each membership event. It reads the event as JSON from standard
     /// input. To follow keys, use `grapevine watch --exec`.
     #[arg(long, env = "GRAPEVINE_ON_EVENT", value_name = "COMMAND")]
+    #[arg(value_parser = StringValueParser::new().map(|text| unix_lines(&text)))]
     pub on_event: Option<String>,
     /// The events that trigger the --on-event command, or `all`. A `missed` event means that other
     /// events were dropped because the commands couldn't keep up.
@@ -909,7 +925,7 @@ pub struct AgentArgs {
     #[arg(
         long,
         value_name = "DURATION",
-        value_parser = humantime::parse_duration,
+        value_parser = duration,
         default_value = "30s"
     )]
     pub on_event_timeout: Duration,

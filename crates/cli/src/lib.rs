@@ -18,6 +18,7 @@
 mod plain;
 mod logging;
 mod failure;
+mod input;
 mod lines;
 mod shell;
 mod output;

@@ -1,10 +1,12 @@
 //! The output of a command: its result, or its error message.
 
+use std::borrow::Cow;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
+use grapevine_cluster::support::{NotText, decode_lossy, decode_text};
 use grapevine_service::json;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::value::RawValue;
@@ -89,11 +91,12 @@ impl Output {
     }
 
     /// Returns the printed object or array, or null if nothing was printed.
-    pub fn result(mut self) -> Result<Box<RawValue>, String> {
-        if self.stdout.trim_ascii().is_empty() {
+    pub fn result(self) -> Result<Box<RawValue>, String> {
+        let text = self.stdout_text().map_err(|error| error.to_string())?;
+        if text.trim().is_empty() {
             return Ok(RawValue::NULL.to_owned());
         }
-        let result: Box<RawValue> = json::from_slice(&mut self.stdout)
+        let result: Box<RawValue> = json::from_slice(&mut text.into_owned().into_bytes())
             .map_err(|error| format!("it is not JSON: {error}"))?;
         match result.get().as_bytes().first() {
             Some(b'{' | b'[' | b'n') => Ok(result),
@@ -101,8 +104,8 @@ impl Output {
         }
     }
 
-    pub fn stdout_text(&self) -> String {
-        String::from_utf8_lossy(&self.stdout).into_owned()
+    pub fn stdout_text(&self) -> Result<Cow<'_, str>, NotText> {
+        decode_text(&self.stdout)
     }
 
     /// Returns the excerpt of standard error after a colon, or nothing if it is empty.
@@ -144,7 +147,7 @@ impl<R: Read + AsFd> Pipe<R> {
 }
 
 fn labeled(label: &str, output: &[u8]) -> String {
-    match String::from_utf8_lossy(output).trim() {
+    match decode_lossy(output).trim() {
         "" => String::new(),
         text => format!("{label}{text}"),
     }

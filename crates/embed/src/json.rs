@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use grapevine_cluster::support::is_key;
+use grapevine_cluster::support::{decode_lossy, is_key};
 use grapevine_cluster::{Error, Stats, Value};
 use grapevine_service::json::{parse, parse_typed, parse_value};
 use grapevine_service::{Service, ServiceStats};
@@ -18,26 +18,29 @@ pub fn value_from_json(text: &str) -> Result<Value, Error> {
 }
 
 /// Encodes a value that a person has typed: JSON such as `80` or `[1, 2]`, or else a string.
-/// `1.10` and `1234e56` are strings; see [`parse_typed`].
+/// `1.10` and `1234e56` are strings; see [`parse_typed`]. JSON may have white space around it.
 ///
 /// # Errors
 /// Returns [`Error::Encode`] if the text is a broken JSON object or list, or JSON that
 /// [`value_from_json`] refuses.
 pub fn value_from_text(text: &str) -> Result<Value, Error> {
-    match parse(text) {
-        Err(error) if starts_like_json(text) => Err(Error::encode(format!(
+    // `$(cat FILE)` keeps a Windows file's byte order mark, and half of its last line end.
+    let text = decode_lossy(text.as_bytes());
+    let text = text.trim_end_matches('\r');
+    let json = text.trim();
+    match parse(json) {
+        Err(error) if starts_like_json(json) => Err(Error::encode(format!(
             "it looks like JSON, but is invalid ({error}); fix it, or to store this text, write it \
              as a JSON string, or use --raw if the command has that option"
         ))),
-        _ if parse_typed(text) == text => Value::encode(text),
-        _ => value_from_json(text),
+        _ if parse_typed(json) == json => Value::encode(text),
+        _ => value_from_json(json),
     }
 }
 
 /// Tells an object or a list from other text in brackets, such as `[::1]:80`, an INI file or
 /// `{name}`. The shell may have removed its quotes.
 fn starts_like_json(text: &str) -> bool {
-    let text = text.trim_start_matches('\u{feff}').trim_start();
     let inside = text.trim_start_matches(|c: char| c == '[' || c.is_whitespace());
     let inside = inside.split([']', '}']).next().unwrap_or_default();
     let is_template = text.starts_with("{{") || text.starts_with("{%");

@@ -16,7 +16,8 @@
 use grapevine_cluster::keyring::KeyFile;
 pub use grapevine_cluster::settings::Setting;
 use grapevine_cluster::settings::{Field, NODE, blank_seeds};
-use grapevine_cluster::{Builder, Config, Error};
+use grapevine_cluster::support::{ends_with_comment, leftover};
+use grapevine_cluster::{Builder, Config, Error, Value};
 use grapevine_service::{SERVICE, Service, ServiceBuilder, ServiceConfig, port_above};
 
 use crate::json::entry_from_text;
@@ -71,7 +72,7 @@ impl Settings {
             "key_file" => self.key_file = Some(KeyFile::new(text)),
             "set" => {
                 let (key, value) =
-                    entry_from_text(text).map_err(|problem| field.setting.invalid(&problem))?;
+                    initial_entry(text).map_err(|problem| field.setting.invalid(&problem))?;
                 self.node.initial.push((key.to_owned(), value));
             }
             _ => field.set(&mut self.node, text)?,
@@ -130,6 +131,26 @@ impl Settings {
     }
 }
 
+/// Reads `KEY=VALUE`, unless an environment file has left something in it. JSON is explicit, so it
+/// is taken as it is. Errors leave out the value, which may be secret.
+fn initial_entry(text: &str) -> Result<(&str, Value), String> {
+    let (key, value) = entry_from_text(text)?;
+    let Some(typed) = text[key.len()..].strip_prefix('=') else { return Ok((key, value)) };
+    let typed = typed.trim_end_matches('\r');
+    let is_plain_line = value.as_str() == Some(typed) && !typed.trim().contains('\n');
+    let is_quoted = typed.strip_prefix('\'').is_some_and(|rest| rest.ends_with('\''));
+    let has_leftover = is_quoted || typed.trim() != typed || ends_with_comment(typed);
+    let problem = match leftover(key) {
+        Some(problem) => format!("the key {key:?} {problem}"),
+        None if is_plain_line && has_leftover => format!(
+            "{key}=… has white space or single quotes around its value, or a comment after it; \
+             remove that"
+        ),
+        None => return Ok((key, value)),
+    };
+    Err(format!("{problem}, or write KEY:=JSON to keep the text as it is"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -141,6 +162,36 @@ mod tests {
             assert!(error.contains("`9100` is neither a hostname nor an IP address"), "{error}");
             let error = Settings::default().set(name, ":9100").unwrap_err().to_string();
             assert!(error.contains("has no host"), "{error}");
+        }
+    }
+
+    #[test]
+    fn no_setting_takes_what_an_environment_file_leaves_in() {
+        // A key file is checked when it is opened, and a seed together with the other settings.
+        for setting in Settings::all().filter(|setting| setting.name != "key_file") {
+            let clean = match setting.form {
+                "ADDR" | "HOST:PORT" => "127.0.0.9:77",
+                "DURATION" => "77ms",
+                "BOOL" => "false",
+                "KEY=VALUE" => "role=web",
+                "PATTERN" => "role:web",
+                "HOST:PORT=PATTERN" => "127.0.0.9:77=role:web",
+                _ => "77",
+            };
+            let read = |text: &str| {
+                let mut settings = Settings::default();
+                settings.set(setting.name, text)?;
+                if setting.name == "seed" {
+                    settings.node.check()?;
+                }
+                Ok::<_, Error>(format!("{settings:?} {:?}", settings.node.initial))
+            };
+            let expected = read(clean).unwrap();
+            for form in ["\"_\"", "'_'", "“_”", "_ # note", "_ ", " _", "_\r", "_\n", "\u{feff}_"]
+            {
+                let text = form.replace('_', clean);
+                assert!(read(&text).ok().is_none_or(|it| it == expected), "{setting:?}: {text:?}");
+            }
         }
     }
 

@@ -1,8 +1,8 @@
 //! A service's settings as text, for its builder, the agent and the bindings.
 
 use grapevine_cluster::setting_fields;
-use grapevine_cluster::settings::{ADDRESS, BOOLEAN, COUNT, DURATION, Field, Syntax};
-use grapevine_cluster::support::check_host;
+use grapevine_cluster::settings::{ADDRESS, BOOLEAN, COUNT, DURATION, Field, Syntax, name};
+use grapevine_cluster::support::{check_host, leftover};
 
 use crate::config::ServiceConfig;
 use crate::pattern::Pattern;
@@ -55,13 +55,19 @@ const CLIENTS: Syntax<Vec<(String, Pattern)>> = Syntax {
         let advice = "write HOST:PORT=PATTERN, like 10.0.0.7:10201=role:api";
         let (addr, pin) =
             text.split_once('=').ok_or_else(|| format!("{text}: missing `=`; {advice}"))?;
-        check_host(addr.trim())?;
-        clients.push((addr.trim().to_owned(), pattern(pin)?));
+        let addr = name(addr.trim())?;
+        check_host(&addr)?;
+        clients.push((addr, pattern(pin)?));
         Ok(())
     },
     show: |_| None,
 };
 
 fn pattern(text: &str) -> Result<Pattern, String> {
+    // The parser understands ASCII quotes, but would take others, or a byte order mark, as text.
+    let is_understood = text.trim().starts_with(|c: char| c.is_ascii() || c.is_alphanumeric());
+    if let Some(problem) = leftover(text.trim()).filter(|_| !is_understood) {
+        return Err(format!("{text:?} {problem}"));
+    }
     text.trim().parse().map_err(|error| format!("{text}: {error}"))
 }

@@ -1,30 +1,32 @@
 //! The key file format. Errors give line numbers but never quote the file, which could leak a key.
 
-use std::str::FromStr;
-
 use zeroize::Zeroizing;
 
 use crate::keyring::{Encryption, Keyring, MAX_KEYS, SecretKey};
+use crate::text::decode_lossy;
 
 /// The first line of each file that this module writes.
 const HEAD: &str = "\
 # Grapevine encryption keys. Keep this file secret. The first key encrypts, all keys decrypt.
 ";
 /// The keyword that introduces the encryption mode.
-const ENCRYPTION: &[u8] = b"encryption";
+const ENCRYPTION: &str = "encryption";
 /// Upper bounds on the size of the header and of each key's line.
 const HEAD_BYTES: usize = 256;
 const LINE_BYTES: usize = 64;
 
-/// Some editors begin a file with this.
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-
 /// Parses a key file. The error describes the first problem.
-pub(super) fn read(text: &[u8]) -> Result<Keyring, String> {
-    let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
+pub(super) fn read(bytes: &[u8]) -> Result<Keyring, String> {
+    // A comment may be in any encoding.
+    let text = Zeroizing::new(decode_lossy(bytes));
     let mut parser = Parser::default();
-    for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
-        let line = without_comment(line).trim_ascii();
+    for (index, line) in text.lines().enumerate() {
+        // Otherwise, a comment could hide the keys after it.
+        if line.trim().contains('\r') {
+            let advice = "save the file as UTF-8 with LF or CRLF line ends";
+            return Err(format!("line {} contains a carriage return; {advice}", index + 1));
+        }
+        let line = without_comment(line).trim();
         if line.is_empty() {
             continue;
         }
@@ -44,13 +46,13 @@ struct Parser {
 }
 
 impl Parser {
-    fn set_encryption(&mut self, line: usize, text: &[u8]) -> Result<(), String> {
+    fn set_encryption(&mut self, line: usize, text: &str) -> Result<(), String> {
         if let Some((before, _)) = self.encryption {
             return Err(format!(
                 "line {line} repeats `encryption` from line {before}; remove one of them"
             ));
         }
-        let Some(mode) = parse_bytes(text) else {
+        let Ok(mode) = text.parse() else {
             return Err(format!(
                 "line {line}: `encryption` must be followed by accept, send or require"
             ));
@@ -59,12 +61,12 @@ impl Parser {
         Ok(())
     }
 
-    fn add_key(&mut self, line: usize, text: &[u8]) -> Result<(), String> {
-        let Some(key) = parse_bytes::<SecretKey>(text) else {
+    fn add_key(&mut self, line: usize, text: &str) -> Result<(), String> {
+        let Ok(key) = text.parse::<SecretKey>() else {
             return Err(format!(
                 "line {line} is not a key; expected 32 bytes in base64 (44 characters), \
                  as printed by `grapevine keygen` or `openssl rand -base64 32`, and not all \
-                 zeros; comments start with #"
+                 zeros; comments start with #, and the file is in UTF-8"
             ));
         };
         if let Some((before, _)) = self.keys.iter().find(|(_, other)| *other == key) {
@@ -97,20 +99,16 @@ impl Parser {
     }
 }
 
-fn without_comment(line: &[u8]) -> &[u8] {
-    line.split(|byte| *byte == b'#').next().unwrap_or_default()
-}
-
-fn parse_bytes<T: FromStr>(text: &[u8]) -> Option<T> {
-    std::str::from_utf8(text).ok()?.parse().ok()
+fn without_comment(line: &str) -> &str {
+    line.split('#').next().unwrap_or_default()
 }
 
 /// The rest of a line that starts with the word `encryption`.
-fn mode(line: &[u8]) -> Option<&[u8]> {
+fn mode(line: &str) -> Option<&str> {
     let rest = line.strip_prefix(ENCRYPTION)?;
-    match rest.first() {
-        Some(byte) if !byte.is_ascii_whitespace() => None,
-        _ => Some(rest.trim_ascii()),
+    match rest.chars().next() {
+        Some(next) if !next.is_whitespace() => None,
+        _ => Some(rest.trim()),
     }
 }
 
@@ -179,6 +177,12 @@ mod tests {
         ] {
             assert_eq!(read(written.as_bytes()).unwrap(), *read_as, "{written}");
         }
+        let utf16 = format!("\u{feff}{one}\r\n{two}\r\n");
+        let utf16 = Vec::from_iter(utf16.encode_utf16().flat_map(u16::to_le_bytes));
+        assert_eq!(read(&utf16).unwrap(), both);
+        let latin1 = [one.as_bytes(), b" # Z\xfcrich\n", two.as_bytes()].concat();
+        assert_eq!(read(&latin1).unwrap(), both);
+        assert!(problem(format!("{one} # old\r{two}\r")).contains("carriage return"));
         // A key may start with the letters `encryption`.
         let odd = format!("encryption{}=", &one[10..43]);
         assert_eq!(read(odd.as_bytes()).unwrap().primary().to_base64().as_str(), odd);

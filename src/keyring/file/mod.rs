@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 
 use crate::error::Error;
 use crate::keyring::Keyring;
+use crate::leftovers::leftover_in_path;
 use crate::redact::{HIDDEN_KEY, hide_keys};
 use crate::sync;
 
@@ -155,11 +156,12 @@ impl KeyFile {
 
     fn text(&self) -> Result<Zeroizing<Vec<u8>>, String> {
         let cannot = |error: io::Error| match error.kind() {
-            io::ErrorKind::NotFound => {
-                "the file does not exist; create it with `grapevine keygen --output`, or save the \
-                 output of `openssl rand -base64 32` with mode 600"
-                    .to_owned()
-            }
+            io::ErrorKind::NotFound => match leftover_in_path(&self.path.to_string_lossy()) {
+                Some(problem) => format!("the file does not exist, and its path {problem}"),
+                None => "the file does not exist; create it with `grapevine keygen --output`, or \
+                         save the output of `openssl rand -base64 32` with mode 600"
+                    .to_owned(),
+            },
             io::ErrorKind::PermissionDenied => {
                 format!("cannot read the file: {error}; make the node's user its owner")
             }

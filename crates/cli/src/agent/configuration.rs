@@ -12,16 +12,26 @@ use clap::error::ContextKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
 use grapevine_cluster::Value;
+use grapevine_cluster::settings::{read_variable, switch};
 use grapevine_embed::entry_from_text;
 use grapevine_embed::settings::Settings;
+use grapevine_service::Pattern;
 use grapevine_service::json::parse_typed;
 use toml::de::{DeTable, DeValue};
 
+use crate::agent::appended;
+use crate::agent::serve;
 use crate::agent::state::own_keys::OwnKeys;
 use crate::args::{AgentArgs, Args};
 use crate::failure::Failure;
+use crate::input;
 use crate::logging;
 
+const MAX_FILE_MIB: u64 = 256;
+/// The lists whose entries are independent of each other, so that all sources add to them.
+const MERGED: [&str; 3] = ["set", "serve", "client"];
+/// Settings that only describe the node, and are common names for keys.
+const LABELS: [&str; 2] = ["name", "zone"];
 /// The options that can change while the agent runs.
 const RELOADED: [&str; 2] = ["set", "log"];
 /// The agent's own options that are logged at startup. The node and the service log theirs.
@@ -85,13 +95,12 @@ impl Configuration {
         };
         let path = given.get_one::<std::path::PathBuf>("config");
         let mut file = path.map(|path| File::read(path)).transpose()?.unwrap_or_default();
-        // Initial keys are merged. If a key appears twice, the later value wins.
-        file.entries.retain(|entry| entry.id == "set" || !is_given(&given, &entry.id));
-        // clap ignores the variable once the option is present, so turn its keys into options too.
-        let is_variable = given.value_source("set") == Some(ValueSource::EnvVariable);
-        let keys = given.get_raw("set").into_iter().flatten().filter(|_| is_variable);
-        let keys = keys.map(|key| format!("--set={}", key.to_string_lossy()).into());
-        let options_of_file = file.entries.iter().filter_map(Entry::option).chain(keys);
+        file.entries.retain(|entry| MERGED.contains(&&*entry.id) || !is_given(&given, &entry.id));
+        let mut variables = Vec::new();
+        for id in MERGED {
+            variables.extend(merge(id, &given, &mut file)?);
+        }
+        let options_of_file = file.entries.iter().filter_map(Entry::option).chain(variables);
         let matches = parse(options_of_file).map_err(|error| {
             let option = error.get(ContextKind::InvalidArg).map(ToString::to_string);
             let option = option.unwrap_or_default();
@@ -190,6 +199,34 @@ impl Configuration {
     }
 }
 
+/// Merges the sources of a list. It removes the file's entries that are overridden, and returns the
+/// variable's as options, because clap ignores the variable once the option is present.
+fn merge(id: &'static str, given: &ArgMatches, file: &mut File) -> Result<Vec<OsString>, Failure> {
+    let is_option = given.value_source(id) == Some(ValueSource::CommandLine);
+    let options = given.get_many::<String>(id).into_iter().flatten().filter(|_| is_option);
+    let mut taken: Vec<Pattern> = options.filter_map(|text| pattern_of(id, text)).collect();
+    let is_free =
+        |taken: &[Pattern], text: &str| pattern_of(id, text).is_none_or(|it| !taken.contains(&it));
+
+    let variable = read_variable(id)?.unwrap_or_default();
+    let separator = Settings::all().find(|it| it.name == id).and_then(|it| it.separator());
+    let values = variable.split(|sign| Some(sign) == separator);
+    let values: Vec<&str> = values.filter(|it| !it.is_empty() && is_free(&taken, it)).collect();
+    taken.extend(values.iter().filter_map(|text| pattern_of(id, text)));
+
+    file.entries.retain(|entry| entry.id != id || is_free(&taken, &entry.text));
+    Ok(values.iter().map(|text| format!("--{id}={text}").into()).collect())
+}
+
+/// The pattern that an entry is for. Initial keys need none, because the later value wins.
+fn pattern_of(id: &str, text: &str) -> Option<Pattern> {
+    match id {
+        "serve" => Some(serve::split(text).ok()?.0),
+        "client" => text.split_once('=')?.1.trim().parse().ok(),
+        _ => None,
+    }
+}
+
 /// The IDs of the options that are allowed in the file.
 fn options() -> Vec<String> {
     let command = Args::definition();
@@ -202,10 +239,9 @@ impl Entry {
     fn option(&self) -> Option<OsString> {
         let option = format!("--{}", self.id.replace('_', "-"));
         let is_flag = ["json", "log_shared_writes"].contains(&&*self.id);
-        match &*self.text {
-            "false" if is_flag => None,
-            "true" if is_flag => Some(option.into()),
-            text => Some(format!("{option}={text}").into()),
+        match switch(&self.text) {
+            Ok(is_on) if is_flag => is_on.then(|| option.into()),
+            _ => Some(format!("{option}={}", self.text).into()),
         }
     }
 }
@@ -221,14 +257,24 @@ fn parse(options: impl IntoIterator<Item = OsString>) -> Result<ArgMatches, clap
 impl File {
     fn read(path: &Path) -> Result<File, Failure> {
         let mut file = File { path: path.display().to_string(), entries: Vec::new() };
-        let text = fs::read_to_string(path).map_err(|error| {
+        let text = fs::File::open(path).and_then(|file| input::text(file, MAX_FILE_MIB));
+        let text = text.map_err(|error| {
             Failure::Usage(format!("--config: cannot read {}: {error}", file.path))
         })?;
         let line = |at: usize| text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
         let table = DeTable::parse(&text).map_err(|error| {
             file.at(line(error.span().map_or(0, |span| span.start)), error.message())
         })?;
-        file.add("", table.get_ref(), &line, &options())?;
+        let known = options();
+        for setting in appended::find(table.get_ref(), &text, &known) {
+            let line = line(setting.offset);
+            let advice = setting.advice();
+            if !LABELS.contains(&setting.name) {
+                return Err(file.at(line, &advice));
+            }
+            log::warn!("{}, line {line}: publishing `{}`; {advice}", file.path, setting.name);
+        }
+        file.add("", table.get_ref(), &line, &known)?;
         Ok(file)
     }
 
@@ -248,11 +294,6 @@ impl File {
                     return Err(
                         self.at(line, "an initial key cannot contain `=`; use another name")
                     );
-                }
-                // Otherwise, a protection that was appended to the file would be silently off.
-                _ if ["set_key_file", "set_pin", "set_http_token_file"].contains(&&*id) => {
-                    let setting = &id["set_".len()..];
-                    return Err(self.at(line, &format!("move `{setting}` above the line `[set]`")));
                 }
                 value if prefix == "set." => {
                     push("set", format!("{}:={}", key.get_ref(), initial_value(value)))

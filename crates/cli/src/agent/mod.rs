@@ -6,6 +6,7 @@ mod seed_command;
 mod state;
 mod serve;
 mod services;
+mod appended;
 mod configuration;
 mod running;
 mod requests;

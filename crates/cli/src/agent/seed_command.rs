@@ -75,8 +75,9 @@ impl SeedCommand {
         let problem = match stopped {
             Ok(Stopped::Ended(status)) if status.success() => match output.stdout_text() {
                 // The start of a pipeline may have failed, and said why on standard error.
-                text if text.trim().is_empty() => "it found no addresses".to_owned(),
-                text => return Ok(text),
+                Ok(text) if text.trim().is_empty() => "it found no addresses".to_owned(),
+                Ok(text) => return Ok(text.into_owned()),
+                Err(_) => "its output is not UTF-8 text".to_owned(),
             },
             Ok(Stopped::Ended(status)) => format!("it ended with {status}"),
             Ok(Stopped::TooLate) => {
@@ -202,6 +203,13 @@ mod tests {
             found.unwrap(),
             ["10.0.0.1:9000", "10.0.0.2:1", "[fd00::1]:9000", "[fd00::2]:2"]
         );
+    }
+
+    #[test]
+    fn list_may_come_from_a_windows_file() {
+        for text in [r"printf '\357\273\277::1\r\n'", r"printf '\377\376:\000:\0001\000'"] {
+            assert_eq!(look_up(text, TIMEOUT).unwrap(), ["[::1]:9000"]);
+        }
     }
 
     #[test]

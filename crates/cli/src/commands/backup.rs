@@ -1,7 +1,8 @@
 //! The file that `shared export` writes and `shared import` reads.
 //!
 //! Each entry has its `value` as JSON, for people and scripts. If that JSON wouldn't restore the
-//! same bytes, the entry also has the bytes themselves in `msgpack`.
+//! same bytes, or if a tool such as jq could change one of its numbers, the entry also has the bytes
+//! themselves in `msgpack`.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io::{self, Write};
@@ -68,7 +69,7 @@ pub fn write(entries: Vec<ExportedEntry>, now_ms: u64, mut out: impl Write) -> i
         let ExportedEntry { key, msgpack, ttl_ms, writer, written_ms } = entry;
         let value = msgpack.to_json();
         let is_exact = Value::deserialize(&value).is_ok_and(|restored| restored == msgpack.0);
-        let msgpack = (!is_exact).then_some(msgpack);
+        let msgpack = (!is_exact || has_fragile_number(&value)).then_some(msgpack);
         let entry = Entry {
             key,
             value,
@@ -82,6 +83,20 @@ pub fn write(entries: Vec<ExportedEntry>, now_ms: u64, mut out: impl Write) -> i
     }
     out.write_all(b"]}\n")?;
     out.flush()
+}
+
+/// Whether a program that reads every number as a double could write another value back. It would
+/// round a large integer, and turn `1.0` into `1`.
+fn has_fragile_number(value: &serde_json::Value) -> bool {
+    const LARGEST_SAFE_INTEGER: f64 = ((1_u64 << 53) - 1) as f64;
+    match value {
+        serde_json::Value::Number(number) => number.as_f64().is_none_or(|double| {
+            double.abs() > LARGEST_SAFE_INTEGER || (number.is_f64() && double.fract() == 0.0)
+        }),
+        serde_json::Value::Array(items) => items.iter().any(has_fragile_number),
+        serde_json::Value::Object(fields) => fields.values().any(has_fragile_number),
+        _ => false,
+    }
 }
 
 /// Reads a backup, or explains what is wrong with it and where.
@@ -148,7 +163,8 @@ fn exact_value(entry: &Entry<&RawValue>) -> Result<Encoded, String> {
         None => value_from_json(entry.value.get()).map(Encoded).map_err(|error| error.to_string()),
         Some(exact) if exact.to_json() == value => Ok(exact.clone()),
         Some(_) => {
-            Err("`value` doesn't match `msgpack`; to import an edited value, remove `msgpack`"
+            Err("`value` doesn't match `msgpack`; to import an edited value, remove `msgpack`, or \
+                 if a tool such as jq has changed a number, use the original backup"
                 .to_owned())
         }
     }
@@ -253,9 +269,18 @@ mod tests {
 
     #[test]
     fn values_that_json_can_represent_have_no_second_form() {
-        let value = serde_json::json!({"b": [1, 1.0, 1e-5, u64::MAX, null], "a": "80\n"});
+        let value = serde_json::json!({"b": [1, 1.5, 1e-5, (1_u64 << 53) - 1, null], "a": "80\n"});
         assert!(!backup_of("k", &encode(value), None).contains("msgpack"));
         assert!(!backup_of("k", &encode(b"\xff"), None).contains("msgpack"));
+    }
+
+    #[test]
+    fn number_that_went_through_a_double_is_refused() {
+        for (exact, rounded) in [("9007199254740993", "9007199254740992"), ("7.0", "7")] {
+            let value = value_from_json(&format!(r#"{{"ids": [{exact}]}}"#)).unwrap();
+            let text = backup_of("k", value.as_msgpack(), None).replace(exact, rounded);
+            assert!(parse(text.as_bytes(), LISTED_MS).unwrap_err().contains("doesn't match"));
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The commands for shared keys.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -16,12 +16,13 @@ use super::{
 use crate::args::{ClientArgs, ControlArgs, SharedCommand, SharedWriteArgs};
 use crate::client::{Client, field_of, refused};
 use crate::failure::Failure;
+use crate::input;
 use crate::plain;
 use crate::protocol::shared::ExportedEntry;
 use crate::table::Cell;
 
 /// The limit for an imported file. The largest backup that `shared export` writes is half of this.
-const MAX_BACKUP_BYTES: u64 = 1 << 30;
+const MAX_BACKUP_MIB: u64 = 1_024;
 
 pub fn run(command: SharedCommand) -> Result<(), Failure> {
     match command {
@@ -128,22 +129,17 @@ fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
 
 fn read_backup(file: &Path) -> Result<backup::Contents, Failure> {
     let (name, text) = if file == Path::new("-") {
-        ("standard input".to_owned(), read_all(io::stdin()))
+        ("standard input".to_owned(), input::text(io::stdin(), MAX_BACKUP_MIB))
     } else {
-        (file.display().to_string(), File::open(file).and_then(read_all))
+        (
+            file.display().to_string(),
+            File::open(file).and_then(|file| input::text(file, MAX_BACKUP_MIB)),
+        )
     };
     let now_ms = unix_milliseconds(SystemTime::now());
     text.map_err(|error| error.to_string())
-        .and_then(|text| backup::parse(&text, now_ms))
+        .and_then(|text| backup::parse(text.as_bytes(), now_ms))
         .map_err(|problem| Failure::Failed(format!("nothing was imported from {name}: {problem}")))
-}
-
-fn read_all(input: impl Read) -> io::Result<Vec<u8>> {
-    let mut text = Vec::new();
-    if input.take(MAX_BACKUP_BYTES + 1).read_to_end(&mut text)? as u64 > MAX_BACKUP_BYTES {
-        return Err(io::Error::other("it is larger than 1 GiB; check that it is the right file"));
-    }
-    Ok(text)
 }
 
 fn export(prefix: &str, allow_stale: bool, agent: &ControlArgs) -> Result<(), Failure> {

@@ -1,8 +1,9 @@
 //! Reads a value from the command line or standard input, and prints one.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::Path;
 
+use grapevine_cluster::support::decode_text;
 use grapevine_embed::value_from_text;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -12,9 +13,10 @@ use super::{note, plain_text, print, shown};
 use crate::args::{GetArgs, ValueArgs};
 use crate::client::Client;
 use crate::failure::Failure;
+use crate::input;
 
-/// The maximum number of bytes to read from standard input. No setting allows a larger value.
-const MAX_INPUT_BYTES: usize = 16 << 20;
+/// The most to read from standard input. No setting allows a larger value.
+const MAX_INPUT_MIB: u64 = 16;
 
 const KEPT_AS_TEXT: &str = "the value is a string, because as a number it wouldn't print the way \
                             you typed it; write a number like 0.5 or 1000, or add --raw to confirm \
@@ -22,6 +24,9 @@ const KEPT_AS_TEXT: &str = "the value is a string, because as a number it wouldn
 const NOT_A_BOOLEAN: &str = "the value is a string; write true or false in lowercase for a boolean, \
                              or add --raw to confirm the string";
 const NAMES_A_FILE: &str = "storing the name of the file; for its contents, use `- < FILE`";
+const TRIMMED: &str = "the white space around the text was removed; to keep it, add --raw";
+const NOT_ONLY_JSON: &str = "the value is a string, because the input as a whole is not JSON; remove \
+                             any comments around the JSON, or add --raw to confirm the string";
 const READ_AS_JSON: &str = "the input was read as JSON, without its formatting; to store the file \
                             exactly, add --raw";
 
@@ -29,7 +34,7 @@ const READ_AS_JSON: &str = "the input was read as JSON, without its formatting; 
 pub fn read(args: ValueArgs) -> Result<Value, Failure> {
     match (args.value.as_str(), args.raw) {
         ("-", true) => exact(standard_input()?),
-        ("-", false) => piped(standard_input()?),
+        ("-", false) => piped(&standard_input()?),
         (text, true) => {
             if Path::new(text).is_file() {
                 note(NAMES_A_FILE);
@@ -87,22 +92,29 @@ fn exact(bytes: Vec<u8>) -> Result<Value, Failure> {
     }
 }
 
-/// A single line loses the newline that `echo` and `get` add, but a longer text is left as it is.
-fn piped(bytes: Vec<u8>) -> Result<Value, Failure> {
-    if bytes.is_empty() {
+/// A single line loses the white space around it, such as the newline that `echo` and `get` add. A
+/// longer text keeps it.
+fn piped(bytes: &[u8]) -> Result<Value, Failure> {
+    let text = decode_text(bytes).map_err(|_| {
+        Failure::failed("standard input is not UTF-8 text; add --raw to store it as bytes")
+    })?;
+    if text.is_empty() {
         // The command that feeds the pipe has probably failed.
         return Err(Failure::failed("standard input is empty; add --raw to store an empty value"));
     }
-    let text = String::from_utf8(bytes).map_err(|_| {
-        Failure::failed("standard input is not UTF-8 text; add --raw to store it as bytes")
-    })?;
-    let line = text.strip_suffix('\n').unwrap_or(&text);
+    let line = text.trim();
     if !line.contains('\n') {
-        return typed(line);
+        let value = typed(line)?;
+        if value == line && line != text.trim_end_matches(['\r', '\n']) {
+            note(TRIMMED);
+        }
+        return Ok(value);
     }
     let value = to_json(value_from_text(&text)?);
-    if value != text {
+    if value != *text {
         note(READ_AS_JSON);
+    } else if text.lines().any(|line| line.starts_with(['{', '['])) {
+        note(NOT_ONLY_JSON);
     }
     Ok(value)
 }
@@ -119,12 +131,8 @@ fn typed(text: &str) -> Result<Value, Failure> {
 }
 
 fn standard_input() -> Result<Vec<u8>, Failure> {
-    let mut bytes = Vec::new();
-    io::stdin().take(MAX_INPUT_BYTES as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > MAX_INPUT_BYTES {
-        return Err(Failure::failed("standard input is larger than 16 MiB; set a smaller value"));
-    }
-    Ok(bytes)
+    input::bytes(io::stdin(), MAX_INPUT_MIB)
+        .map_err(|error| Failure::Failed(format!("cannot read standard input: {error}")))
 }
 
 fn lines(reply: &Map<String, Value>) -> Vec<String> {

@@ -1,17 +1,26 @@
 //! Access control: by a token, or by the name in the `Host` header.
 
-use std::fs;
+use std::fs::{self, File};
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use base64ct::{Base64, Encoding};
+use grapevine_cluster::support::{leftover, leftover_in_path};
 use subtle::ConstantTimeEq;
+
+use crate::input;
+
+const MAX_FILE_MIB: u64 = 1;
+const MIN_TOKEN_BYTES: usize = 16;
 
 /// Reads the token. Errors leave out the path, in case the token itself was given.
 pub fn read_token(path: &Path) -> Result<String, String> {
     let refused = |problem: &str| format!("--http-token-file: {problem}");
-    let unreadable = |error| refused(&format!("cannot read the file: {error}"));
+    let unreadable = |error| match leftover_in_path(&path.to_string_lossy()) {
+        Some(problem) => refused(&format!("cannot read the file: {error}; its path {problem}")),
+        None => refused(&format!("cannot read the file: {error}")),
+    };
     let metadata = fs::metadata(path).map_err(unreadable)?;
     if !metadata.is_file() {
         return Err(refused("use a regular file, because it is read again for each request"));
@@ -21,11 +30,24 @@ pub fn read_token(path: &Path) -> Result<String, String> {
             "every user on this host has access to the file; run `chmod o=` on it",
         ));
     }
-    let text = fs::read_to_string(path).map_err(unreadable)?;
-    if text.trim().len() < 16 {
+    let text =
+        File::open(path).and_then(|file| input::text(file, MAX_FILE_MIB)).map_err(unreadable)?;
+    let token = text.trim();
+    // A passphrase has several words too, but none that is long enough to be the token.
+    let has_token_among_words =
+        token.split_whitespace().any(|word| word != token && word.len() >= MIN_TOKEN_BYTES);
+    if token.contains('\n') || has_token_among_words {
+        return Err(refused(
+            "the file has several lines or words; keep only one token in it, without a comment",
+        ));
+    }
+    if let Some(problem) = leftover(token) {
+        return Err(refused(&format!("the token {problem}")));
+    }
+    if token.len() < MIN_TOKEN_BYTES {
         return Err(refused("the token is under 16 bytes"));
     }
-    Ok(text.trim().to_owned())
+    Ok(token.to_owned())
 }
 
 /// Returns whether a request may be answered. `host` and `authorization` are its headers.

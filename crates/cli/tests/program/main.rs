@@ -32,6 +32,7 @@ mod refusals;
 mod releases;
 mod requests;
 mod resuming;
+mod saved_text;
 mod seeds;
 mod services;
 mod settings;

@@ -298,7 +298,7 @@ fn values_are_escaped_in_terminals() {
 /// `events` and the agent both print them.
 #[test]
 fn events_are_escaped_in_terminals() {
-    let other = Agent::start(&["--set", &format!("text={EVIL}"), "--set", &format!("{EVIL}=1")]);
+    let other = Agent::start(&["--set", &format!("text={EVIL}"), "--set", &format!("{EVIL}:=1")]);
     for json in [false, true] {
         let folder = TempDir::new().unwrap();
         let control = folder.path().join("control");

@@ -99,7 +99,7 @@ impl Commands {
 }
 
 /// Splits `PATTERN=COMMAND` at the first `=` that has a valid pattern before it.
-fn split(text: &str) -> Result<(Pattern, &str), Failure> {
+pub fn split(text: &str) -> Result<(Pattern, &str), Failure> {
     let mut problem = None;
     for (at, _) in text.match_indices('=') {
         match Pattern::from_typed(&text[..at]) {

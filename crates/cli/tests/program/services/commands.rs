@@ -95,7 +95,7 @@ fn failure_of_a_command_is_reported_to_the_caller() {
             ("text", "it is not JSON: expected value at line 1 column 1: why"),
             ("number", "it is neither an object nor an array"),
             ("two", "it is not JSON: trailing characters at line 1 column 4"),
-            ("bytes", "it is not JSON: invalid unicode code point at line 1 column 7"),
+            ("bytes", "it is not UTF-8 text"),
         ] {
             let error = error(talk, &format!("cmd:{name}"));
             let message = format!("the command for cmd:{name} did not print a result: {why}");
