@@ -161,12 +161,32 @@ fn exact_value(entry: &Entry<&RawValue>) -> Result<Encoded, String> {
     let value = json::parse(entry.value.get()).map_err(|error| format!("{error} of its value"))?;
     match &entry.msgpack {
         None => value_from_json(entry.value.get()).map(Encoded).map_err(|error| error.to_string()),
-        Some(exact) if exact.to_json() == value => Ok(exact.clone()),
+        Some(exact) if stands_for(&value, &exact.to_json()) => Ok(exact.clone()),
         Some(_) => {
             Err("`value` doesn't match `msgpack`; to import an edited value, remove `msgpack`, or \
                  if a tool such as jq has changed a number, use the original backup"
                 .to_owned())
         }
+    }
+}
+
+/// Whether `written` is a JSON form of `exact`. A 32-bit float may have only its shortest digits.
+fn stands_for(written: &serde_json::Value, exact: &serde_json::Value) -> bool {
+    use serde_json::Value::{Array, Number, Object};
+    match (written, exact) {
+        _ if written == exact => true,
+        (Array(written), Array(exact)) => {
+            written.len() == exact.len() && written.iter().zip(exact).all(|(a, b)| stands_for(a, b))
+        }
+        (Object(written), Object(exact)) => {
+            let has = |(key, b)| written.get(key).is_some_and(|a| stands_for(a, b));
+            written.len() == exact.len() && exact.iter().all(has)
+        }
+        (Number(written), Number(exact)) if exact.is_f64() => exact.as_f64().is_some_and(|wide| {
+            let single = wide as f32;
+            f64::from(single) == wide && single.to_string().parse().ok() == written.as_f64()
+        }),
+        _ => false,
     }
 }
 
@@ -289,5 +309,11 @@ mod tests {
         for end in 0..text.trim_end().len() {
             assert!(parse(&text.as_bytes()[..end], LISTED_MS).is_err(), "{end}");
         }
+    }
+
+    #[test]
+    fn whole_single_precision_number_may_have_its_shortest_digits() {
+        let text = br#"{"entries":[{"key":"k","value":[2147483600.0],"msgpack":"kcpPAAAA"}]}"#;
+        assert_eq!(parse(text, 0).unwrap().entries[0].msgpack.0.to_string(), "[2147483648.0]");
     }
 }
