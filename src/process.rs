@@ -1,5 +1,7 @@
 //! Process-wide tracking of this library's threads and sockets.
 
+mod stack;
+
 use std::io;
 use std::ops::Deref;
 use std::sync::OnceLock;
@@ -35,20 +37,27 @@ impl Drop for Counted {
 
 /// Spawns a thread that may hold or wait on a node's locks.
 pub(crate) fn spawn_counted(
-    builder: Builder,
+    name: &str,
+    stack_bytes: usize,
     work: impl FnOnce() + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
     OWNER.store(std::process::id(), Ordering::SeqCst);
     THREADS.fetch_add(1, Ordering::SeqCst);
     let counted = Counted;
-    spawn(builder, move || {
+    spawn(name, Some(stack_bytes), move || {
         let _counted = counted;
         work();
     })
 }
 
-/// Starts a thread.
-pub fn spawn(builder: Builder, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+/// Starts a thread that can use `stack_bytes` of stack. One that runs the application's code should
+/// get `None`, which is the standard library's default.
+pub fn spawn(
+    name: &str,
+    stack_bytes: Option<usize>,
+    work: impl FnOnce() + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    let builder = Builder::new().name(name.to_owned()).stack_size(stack::size_for(stack_bytes));
     // Boxed, so that the code that starts a thread is compiled only once.
     let work: Box<dyn FnOnce() + Send> = Box::new(work);
     // The hook takes an `FnMut`, but the thread can start only once.

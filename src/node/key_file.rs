@@ -247,9 +247,8 @@ impl Watcher {
         let thread_watcher = watcher.clone();
         let thread_node = node.downgrade();
         let body = move || thread_watcher.follow(&thread_node, interval);
-        let thread =
-            thread::Builder::new().name("grapevine-keys".to_owned()).stack_size(STACK_BYTES);
-        Ok((watcher, process::spawn(thread, body).map_err(Error::thread)?))
+        let thread = process::spawn("grapevine-keys", Some(STACK_BYTES), body);
+        Ok((watcher, thread.map_err(Error::thread)?))
     }
 
     /// Checks the file once per `interval`, until the watch is dropped or the node stops.

@@ -31,7 +31,7 @@ use crate::process;
 use crate::protocol::context::symptoms::Symptom;
 use crate::protocol::logging::Subject;
 use crate::protocol::{Core, Output};
-use crate::sync::thread::{self, JoinHandle};
+use crate::sync::thread::JoinHandle;
 use crate::sync::{self, Ordering};
 
 use lock::Alarm;
@@ -97,8 +97,7 @@ pub(crate) fn start(
                 );
             }
         };
-        let builder = thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES);
-        match process::spawn_counted(builder, body) {
+        match process::spawn_counted(name, STACK_BYTES, body) {
             Ok(handle) => handles.push(handle),
             Err(error) => {
                 runtime.stop(None);

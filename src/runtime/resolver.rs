@@ -11,7 +11,7 @@ use crate::process;
 use crate::protocol::Output;
 use crate::runtime::{Runtime, STACK_BYTES};
 use crate::seed_lookup::{Found, SeedLookup};
-use crate::sync::{Condvar, Mutex, thread};
+use crate::sync::{Condvar, Mutex};
 
 /// A seed with its addresses. There are none if the lookup failed.
 type Answer = (String, Vec<SocketAddr>);
@@ -101,13 +101,10 @@ fn look_up(
     done: impl FnOnce(String, Found) + Send + 'static,
 ) -> io::Result<()> {
     let lookup = lookups.iter().find(|lookup| lookup.id == name).cloned();
-    let mut thread = thread::Builder::new().name("grapevine-resolver".to_owned());
     // The application's code gets a stack of the usual size.
-    if lookup.is_none() {
-        thread = thread.stack_size(STACK_BYTES);
-    }
+    let stack_bytes = lookup.is_none().then_some(STACK_BYTES);
     let name = name.to_owned();
-    process::spawn(thread, move || {
+    process::spawn("grapevine-resolver", stack_bytes, move || {
         let result = match lookup {
             Some(lookup) => call(&lookup),
             None => look_up_host(&name).map_err(|it| it.to_string()),

@@ -19,13 +19,12 @@ const WORKER_NAME: &str = "grapevine-handler";
 
 /// Starts a thread that runs no user code.
 pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    let builder = thread::Builder::new().name(format!("grapevine-{name}"));
-    support::spawn(builder.stack_size(STACK_BYTES), work).map(drop)
+    support::spawn(&format!("grapevine-{name}"), Some(STACK_BYTES), work).map(drop)
 }
 
 /// Starts a thread for handlers, with the default stack size.
 pub(super) fn spawn_worker(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    support::spawn(thread::Builder::new().name(WORKER_NAME.to_owned()), work).map(drop)
+    support::spawn(WORKER_NAME, None, work).map(drop)
 }
 
 /// Whether this is a thread for handlers.

@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
@@ -136,8 +135,7 @@ impl<R: Send + 'static> Task<R> {
         if before >= limit {
             return Err(io::Error::other(format!("{limit} calls are already in progress")));
         }
-        let builder = thread::Builder::new().name("grapevine-task".to_owned());
-        support::spawn(builder.stack_size(STACK_BYTES), move || {
+        support::spawn("grapevine-task", Some(STACK_BYTES), move || {
             // In this order, the channel is closed before anyone is woken.
             let _running = running;
             let sender = sender;
