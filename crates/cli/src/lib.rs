@@ -28,6 +28,7 @@ mod protocol;
 mod events;
 mod help;
 mod args;
+mod private_options;
 mod variables;
 mod client;
 mod commands;
@@ -45,6 +46,10 @@ pub use place::{check_control, find_control_socket};
 
 /// Runs the CLI with these arguments and returns its exit status. Call it only once per process.
 pub fn main(words: Vec<OsString>) -> u8 {
+    let words = match private_options::insert(words) {
+        Ok(words) => words,
+        Err(failure) => return failure.report(),
+    };
     args::WORDS.get_or_init(|| args::move_options_after_command(words));
     let args = Args::of_process();
     match args.command {
