@@ -1,7 +1,8 @@
 /*
  * Grapevine: cluster membership, failure detection and shared state, with a blocking API.
  *
- *     const char *settings[] = {"bind", "10.0.0.7:9000", "seed", "10.0.0.8:9000", NULL};
+ *     const char *settings[] = {"bind", "10.0.0.7:9000", "seed", "10.0.0.8:9000",
+ *                               "key_file", "cluster.keys", NULL};
  *     gv_node *node = gv_start(settings);
  *     if (!node) {
  *         fprintf(stderr, "%s\n", gv_error());
@@ -249,8 +250,11 @@ int gv_stop(gv_node *node);
  * Frees the node. If it is still running, it first leaves the cluster, and gives calls in progress
  * up to 25 seconds. It waits while other members are still fetching its data, and for about a
  * second if nobody answers. Its port is released once its event and call handles are freed too.
+ *
+ * If that leave may have lost a shared write, it fails with "not_replicated" or "not_saved", like
+ * gv_leave. The node is freed either way.
  */
-void gv_close(gv_node *node);
+int gv_close(gv_node *node);
 
 /* --- Monitoring: logs, health, counters and metrics --- */
 

@@ -10,6 +10,7 @@ use grapevine_cluster::support::hide_keys;
 use grapevine_cluster::{Error, Pollable, RecvTimeoutError};
 use grapevine_service::ActError;
 
+use crate::guest::with_default_floats;
 use crate::nul;
 use crate::system::{cancellation_point, wait_readable, without_cancellation};
 
@@ -123,7 +124,8 @@ impl<T> Returned for *mut T {
 
 /// Runs the body of a function. Any error or panic is saved for [`gv_error`].
 pub(crate) fn run<R: Returned>(body: impl FnOnce() -> Result<R, Problem>) -> R {
-    let problem = match without_cancellation(|| catch_unwind(AssertUnwindSafe(body))) {
+    let caught = || catch_unwind(AssertUnwindSafe(body));
+    let problem = match without_cancellation(|| with_default_floats(caught)) {
         Ok(Ok(result)) => return result,
         Ok(Err(problem)) => problem,
         Err(_) => {

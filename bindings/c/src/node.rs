@@ -171,13 +171,19 @@ pub extern "C" fn gv_stop(node: *mut gv_node) -> c_int {
 }
 
 #[unsafe(no_mangle)]
-pub extern "C" fn gv_close(node: *mut gv_node) {
+pub extern "C" fn gv_close(node: *mut gv_node) -> c_int {
     // Handlers need the handle until the drain is over.
-    run(|| {
-        if let Ok(started) = borrow(node) {
-            log_lost_writes(&started.node().leave_patiently(CLOSING_TIME));
+    let status = run(|| {
+        let Ok(started) = borrow(node) else { return Ok(0) };
+        let left = started.node().leave_patiently(CLOSING_TIME);
+        // Few programs check the result of a close.
+        log_lost_writes(&left);
+        match left {
+            Err(error @ (Error::NotReplicated { .. } | Error::NotSaved { .. })) => {
+                Err(error.into())
+            }
+            _ => Ok(0),
         }
-        Ok(0)
     });
     // Offers and other threads' calls would otherwise keep the node running.
     free(node, |started| {
@@ -188,4 +194,5 @@ pub extern "C" fn gv_close(node: *mut gv_node) {
         }
         flush_log();
     });
+    status
 }

@@ -5,7 +5,7 @@ find_package(grapevine 0.1 REQUIRED)
 add_compile_options(-Wall -Wextra -Werror)
 
 add_executable(host host.c)
-target_link_libraries(host grapevine::grapevine Threads::Threads ${CMAKE_DL_LIBS})
+target_link_libraries(host grapevine::grapevine Threads::Threads ${CMAKE_DL_LIBS} m)
 
 add_library(plug_in MODULE plug_in.c)
 target_link_libraries(plug_in grapevine::static)

@@ -4,6 +4,7 @@
 
 #include <dlfcn.h>
 #include <fcntl.h>
+#include <fenv.h>
 #include <netdb.h>
 #include <poll.h>
 #include <pthread.h>
@@ -416,6 +417,60 @@ static void last_warning_appears_unless_standard_error_is_blocked(void) {
     in_child(loses_keys_and_exits);
 }
 
+static void floating_point_modes_do_not_matter(void) {
+    gv_node *seed = gv_start(NULL);
+    for (int n = 0; n < 1000; n++) {
+        char key[16];
+        snprintf(key, sizeof key, "k/%d", n);
+        CHECK(gv_shared_set(seed, key, "a value of some length", 0, 0) == 0);
+    }
+#ifdef __GLIBC__
+    feenableexcept(FE_INVALID | FE_DIVBYZERO | FE_OVERFLOW | FE_INEXACT);
+    int traps = fegetexcept();
+#endif
+    CHECK(fesetround(FE_DOWNWARD) == 0);
+    node = START("seed", gv_addr(seed));
+    CHECK(gv_wait_joined(node, LONG) == 1 && gv_set_json(node, "share", "0.1", 0) == 0);
+    CHECK(strcmp(gv_get(node, NULL, "share"), "0.1") == 0);
+    CHECK(gv_close(node) == 0 && fegetround() == FE_DOWNWARD);
+#ifdef __GLIBC__
+    CHECK(fegetexcept() == traps);
+#endif
+}
+
+static void closed_standard_streams_are_not_reused(void) {
+    struct stat null, stream;
+    CHECK(stat("/dev/null", &null) == 0);
+    for (int round = 0; round < 2; round++) {
+        for (int fd = 0; fd < 3; fd++)
+            close(fd);
+        CHECK(START(LISTEN));
+        for (int fd = 0; fd < 3; fd++)
+            CHECK(fstat(fd, &stream) == 0 && stream.st_rdev == null.st_rdev);
+    }
+}
+
+static void closing_reports_a_lost_write(void) {
+    gv_node *peer = gv_start(NULL);
+    node = START("seed", gv_addr(peer), "detector.tolerance", "300");
+    CHECK(gv_take_log(GV_LOG_ERROR) && gv_wait_joined(node, LONG) == 1 && gv_stop(peer) == 0);
+    CHECK(gv_shared_set(node, "mode", "read-only", 0, 0) == 0);
+    CHECK(gv_close(node) == -1 && fails_with("not_replicated"));
+    CHECK(gv_close(node) == 0 && gv_close(peer) == 0);
+}
+
+static void network_address_needs_a_key_or_permission(void) {
+#define NETWORK "bind", "0.0.0.0:0", "advertise", "127.0.0.1"
+    CHECK(gv_take_log(GV_LOG_ERROR) && setenv("GRAPEVINE_ALLOW_PLAINTEXT", "true", 1) == 0);
+    CHECK(!START(NETWORK) && fails_with("config"));
+    CHECK(strstr(gv_error(), "grapevine keygen") && strstr(gv_error(), "`allow_plaintext`"));
+    CHECK(START(NETWORK, "allow_plaintext", "true"));
+    char path[] = "/tmp/grapevine-keys-XXXXXX";
+    CHECK(dprintf(mkstemp(path), "q2Zk+V7cXw9RtB1mYh/4LpAs8EdGj0NuKf3oIi6TyCw=\n") > 0);
+    node = START(NETWORK, "key_file", path);
+    CHECK(unlink(path) == 0 && node);
+}
+
 int main(int argc, char **argv) {
     alarm(600); /* ends a test that hangs */
     CHECK(argc == 2);
@@ -440,5 +495,9 @@ int main(int argc, char **argv) {
     in_child(slow_lookup_delays_only_one_fork);
     in_child(child_does_not_wake_the_parents_log);
     in_child(last_warning_appears_unless_standard_error_is_blocked);
+    in_child(floating_point_modes_do_not_matter);
+    in_child(closed_standard_streams_are_not_reused);
+    in_child(closing_reports_a_lost_write);
+    in_child(network_address_needs_a_key_or_permission);
     puts("the C library is a good guest");
 }

@@ -19,6 +19,7 @@ mod task;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::UNIX_EPOCH;
 
 use grapevine_embed::settings::Settings;
 use log::LevelFilter;
@@ -67,9 +68,22 @@ fn check_control(path: PathBuf) -> std::io::Result<()> {
     grapevine_cli::check_control(&path)
 }
 
+/// Call this before opening a socket.
+#[pyfunction]
+fn reserve_standard_streams() {
+    grapevine_embed::host::reserve_standard_streams();
+}
+
+/// Like `time.time`, which a test may have replaced. Deadlines are shared with other processes.
+#[pyfunction]
+fn real_time() -> f64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64()
+}
+
 /// Runs the `grapevine` CLI.
 #[pyfunction]
 fn main(py: Python<'_>, words: Vec<OsString>) -> u8 {
+    reserve_standard_streams();
     py.detach(|| grapevine_cli::main(words))
 }
 
@@ -78,6 +92,6 @@ mod _native {
     #[pymodule_export]
     use super::{
         Completions, Descriptor, Member, Source, Task, check_control, default_control, directives,
-        main, settings, take_log, untagged,
+        main, real_time, reserve_standard_streams, settings, take_log, untagged,
     };
 }

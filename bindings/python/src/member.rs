@@ -6,7 +6,7 @@ use grapevine_cluster::{
     EventFilter, MemberFilter, Name, SetOptions, SharedKeys, SharedWrite, Topic, Update,
 };
 use grapevine_embed::settings::Settings;
-use grapevine_embed::{Filter, Read, host, value_from_json};
+use grapevine_embed::{Filter, Read, host};
 use grapevine_service::{self as service, ActError, CallOptions, Service, ServiceInfo, json};
 use pyo3::prelude::*;
 use serde::Serialize;
@@ -69,10 +69,10 @@ impl Member {
         // Both steps may query DNS.
         let started: Result<Service> = py.detach(|| {
             let mut chosen = Settings::for_application();
-            settings
-                .iter()
-                .try_for_each(|(name, text)| chosen.set(name, text))
-                .map_err(|error| Problem::new("config", error.to_string()))?;
+            for (name, text) in &settings {
+                guest::with_default_floats(|| chosen.set(name, text))
+                    .map_err(|error| Problem::new("config", error.to_string()))?;
+            }
             Ok(chosen.start()?)
         });
         Ok(Member(Owned::new(started?)))
@@ -250,7 +250,7 @@ impl Member {
         options: &str,
         parent: Option<u64>,
     ) -> Result<Task> {
-        let message = service::message(pattern, data)?;
+        let message = message_of(pattern, data)?;
         let mut options = CallOptions::with_routing(json::from_slice(&mut Vec::from(options))?)?;
         // Look it up now, because the handler may answer before the thread has started.
         let context = self.with(|it| it.context(parent?))?;
@@ -275,7 +275,7 @@ impl Member {
     }
 
     fn wait_for(&self, pattern: &str, timeout: u64) -> Result<Task> {
-        let message = service::message(pattern, None)?;
+        let message = message_of(pattern, None)?;
         self.wait(move |service, is_canceled| {
             match service.wait_for_unless(message, Duration::from_millis(timeout), is_canceled) {
                 Err(ActError::NotFound { .. }) => Ok(r#"{"found":false}"#.to_owned()),
@@ -360,5 +360,13 @@ fn replicated(service: Service, write: SharedWrite, timeout: u64) -> Result<Task
 }
 
 fn parse_filter(text: &str) -> Result<Filter> {
-    Ok(json::from_slice(&mut Vec::from(text))?)
+    Ok(guest::with_default_floats(|| json::from_slice(&mut Vec::from(text)))?)
+}
+
+fn value_from_json(text: &str) -> Result<grapevine_cluster::Value> {
+    Ok(guest::with_default_floats(|| grapevine_embed::value_from_json(text))?)
+}
+
+fn message_of(pattern: &str, data: Option<&str>) -> Result<service::CallMessage> {
+    Ok(guest::with_default_floats(|| service::message(pattern, data))?)
 }

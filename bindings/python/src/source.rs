@@ -92,7 +92,8 @@ impl Source {
     }
 
     fn answer(&self, call: u64, result: &str) -> Result<()> {
-        let result = json::from_slice(&mut Vec::from(result))?;
+        let result =
+            crate::guest::with_default_floats(|| json::from_slice(&mut Vec::from(result)))?;
         self.with_inbox(|inbox| _ = inbox.answer(call, Ok(result)))
     }
 

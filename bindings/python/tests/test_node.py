@@ -11,7 +11,7 @@ import sys
 import threading
 
 import pytest
-from conftest import LOCAL, LONG, code_of, free_address, states, until
+from conftest import LOCAL, LONG, PROGRAM, code_of, free_address, states, until
 
 from grapevine import Error, Node, Settings, _native, attach
 
@@ -309,7 +309,8 @@ def test_key_file_in_the_environment_is_not_ignored(monkeypatch):
 
 
 def test_open_node_warns(caplog):
-    with caplog.at_level(logging.WARNING), Node(bind="0.0.0.0:0", advertise="127.0.0.1"):
+    settings = dict(bind="0.0.0.0:0", advertise="127.0.0.1", allow_plaintext=True)
+    with caplog.at_level(logging.WARNING), Node(**settings):
         until(lambda: "accepting unencrypted gossip" in caplog.text)
 
 
@@ -319,3 +320,15 @@ def test_misplaced_key_is_not_quoted(setting):
     with pytest.raises(Error) as raised:
         Node(**{setting: key})
     assert key[:12] not in str(raised.value)
+
+
+@pytest.mark.parametrize("setting", ["bind", "listen"])
+def test_network_address_needs_a_key_or_permission(setting, tmp_path, monkeypatch):
+    monkeypatch.setenv("GRAPEVINE_ALLOW_PLAINTEXT", "true")
+    settings = {"bind": LOCAL, "advertise": "127.0.0.1", setting: "0.0.0.0:0"}
+    with pytest.raises(Error, match="grapevine keygen.*`key_file`.*`allow_plaintext`") as raised:
+        Node(**settings)
+    assert raised.value.code == "config"
+    subprocess.run([PROGRAM, "keygen", "--output", tmp_path / "keys"], check=True)
+    Node(**settings, key_file=tmp_path / "keys").close()
+    Node(**settings, allow_plaintext=True).close()

@@ -2,7 +2,7 @@
 
     from grapevine import Node
 
-    with Node(seed="10.0.0.8:9000", bind="0.0.0.0:9000") as node:
+    with Node(seed="10.0.0.8:9000", bind="0.0.0.0:9000", key_file="cluster.keys") as node:
         node["service/web"] = "10.0.0.7:80"
         for change, entry in node.watch("service/"):  # the current entries, then each change
             print(change, entry.name, entry.key, entry.value)

@@ -118,7 +118,7 @@ class CallRequest(Request):
         if left <= 0:
             return None
         # An agent that was stopped reads the request late, so it needs the time of day as well.
-        deadline = milliseconds(time.time() + left)
+        deadline = milliseconds(_native.real_time() + left)
         text = f'{self.text},"timeout_ms":{milliseconds(left)},"deadline_ms":{deadline}'
         if self.parent and self.parent.connection.is_open:
             text += f',"for_call":{self.parent.number}'
@@ -440,7 +440,7 @@ class CallFeed(Feed):
         return len(self.unanswered())
 
     def unanswered(self) -> list[Ticket]:
-        now = time.time()
+        now = _native.real_time()
         return [call for call in self._unanswered.copy() if call.deadline > now and not self._ended]
 
     def fail_over(self) -> None:
@@ -506,7 +506,7 @@ class CallFeed(Feed):
         self._put(event)
 
     def _forget_expired(self) -> None:
-        now = time.time()
+        now = _native.real_time()
         self._unanswered -= {call for call in self._unanswered.copy() if call.deadline <= now}
         self._take_unread(lambda call: call.deadline <= now)
 
@@ -540,7 +540,7 @@ class Agent:
         self._is_searching = not control
         self.timeout = milliseconds(timeout) / 1000
         self.is_required = is_required
-        self.reply_time = max(timeout, 1)
+        self.reply_time = min(max(timeout, 1), threading.TIMEOUT_MAX)
         self._call_timeout: float | None = None
         self._phase = Phase.RUNNING
         self._copy = Copy()
@@ -730,7 +730,7 @@ class Agent:
         timeouts = [it / 1000 for it in limits if it is not None]
         timeout = min(min(timeouts, default=self._call_timeout or self.reply_time), MAX_TIMEOUT)
         if parent and not chosen.get("detached"):
-            timeout = min(timeout, parent.deadline - time.time())
+            timeout = min(timeout, parent.deadline - _native.real_time())
         idempotent = chosen.get("idempotent") or is_idempotent
         if self._phase == Phase.DRAINING and not self._may_be_awaited(parent, chosen):
             self._refuse_from(Phase.DRAINING)

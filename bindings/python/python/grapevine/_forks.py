@@ -13,6 +13,7 @@ import weakref
 from collections.abc import Iterator
 from typing import Any, Callable
 
+from ._native import reserve_standard_streams
 from ._types import reported
 
 # For how many seconds a fork waits for our threads, and how often it checks.
@@ -50,6 +51,7 @@ def unshared(opened: socket.socket) -> socket.socket:
 
 
 def unshared_pair() -> tuple[socket.socket, socket.socket]:
+    reserve_standard_streams()
     reader, writer = socket.socketpair()
     return unshared(reader), unshared(writer)
 

@@ -22,7 +22,7 @@ from typing import Any, Callable
 
 from ._forks import in_child, is_before_uwsgi_fork, not_for_children, unshared, unshared_pair
 from ._log import log
-from ._native import check_control
+from ._native import check_control, reserve_standard_streams
 from ._types import Error, error_of, reported
 from ._values import dumps, loads
 from ._waiting import STEP, Reply, start_thread
@@ -56,6 +56,7 @@ def fields(do: str, raw: dict[str, str | None] | None = None, **plain: Any) -> s
 
 def check_access(path: str) -> None:
     """Fails if this user may not use the agent, which unlike an outage won't pass."""
+    reserve_standard_streams()
     with socket.socket(socket.AF_UNIX) as probe, contextlib.suppress(OSError):
         probe.setblocking(False)
         if probe.connect_ex(path) == errno.EACCES:
@@ -153,6 +154,7 @@ class Connection:
         self.notes: collections.deque[str] = collections.deque()
         # The `on_reply` of each request that has timed out, but may still take effect.
         self.overdue: dict[int, Callable[[Any], None]] = {}
+        reserve_standard_streams()
         self.socket = unshared(socket.socket(socket.AF_UNIX))
         try:
             self.socket.setblocking(False)

@@ -62,6 +62,7 @@ class Node:
 
     def __init__(self, *, encoder: Encoder | None = None, **settings: Unpack[Settings]) -> None:
         _forks.notice_fork()
+        _native.reserve_standard_streams()
         log.follow_library()
         waker.start()
         self._start(_native.Member(list(_texts(settings, dumps_with(encoder)))), encoder)
@@ -552,9 +553,11 @@ class Node:
     def close(self) -> None:
         """Leaves the cluster and closes the node's streams, like the end of a `with` block.
 
-        Unlike `leave`, it only logs an error if a shared write is at risk.
+        Like `leave`, it fails with "not_replicated" or "not_saved" if a shared write may be lost,
+        and the node stops either way. It doesn't fail if the node has already stopped, or if the
+        leave is unconfirmed.
         """
-        with self._closing():
+        with self._closing(may_raise=True):
             self.leave()
 
     def stop(self) -> None:
@@ -570,22 +573,28 @@ class Node:
     def __enter__(self) -> Node:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        with self._closing(may_raise=_is_success(error)):
+            self.leave()
 
     async def __aenter__(self) -> Node:
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        with self._closing():
+    async def __aexit__(
+        self, _kind: object, error: BaseException | None, _traceback: object
+    ) -> None:
+        with self._closing(may_raise=_is_success(error)):
             await self.leave_async()
 
     @contextlib.contextmanager
-    def _closing(self) -> Iterator[None]:
+    def _closing(self, *, may_raise: bool) -> Iterator[None]:
+        """Surrounds a leave. A lost write is logged if it can't be raised."""
         try:
             yield
         except Error as error:
             if error.code in ("not_replicated", "not_saved"):
+                if may_raise:
+                    raise
                 log.error("while leaving: %s (%s)", error.text, error.code)
             elif error.code not in ("stopped", "closed", "forked", "leave_unconfirmed"):
                 raise
@@ -622,6 +631,12 @@ def attach(
     node = Node.__new__(Node)
     node._start(_agent.Agent(control, timeout, required), encoder)
     return node
+
+
+def _is_success(error: BaseException | None) -> bool:
+    """Whether a `with` block has ended without a failure that another exception would hide."""
+    is_clean_exit = isinstance(error, SystemExit) and error.code in (None, 0)
+    return error is None or is_clean_exit or isinstance(error, GeneratorExit)
 
 
 def _texts(settings: Mapping[str, Any], dumps: Callable[[Any], str]) -> Iterator[tuple[str, str]]:
@@ -673,7 +688,8 @@ def _leave_all() -> None:
     _let_threads_end_quietly()
     try:
         for node in list(_open):
-            node.close()
+            with node._closing(may_raise=False):
+                node.leave()
     finally:
         log.flush()
         _forks.wait_for_threads()

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Callable, NoReturn
 from ._agent import CallFeed
 from ._forks import delaying_forks
 from ._log import log
+from ._native import real_time
 from ._streams import Stream
 from ._types import Error, milliseconds
 from ._values import text_of
@@ -65,7 +66,7 @@ class Call:
 
     def time_left(self) -> float:
         """Returns the seconds until the deadline, or 0 once it has passed."""
-        return max(self.deadline - time.time(), 0)
+        return max(self.deadline - real_time(), 0)
 
     def answer(self, result: dict[str, Any] | list[Any] | None) -> None:
         """Sends the result. It is dropped if the caller has given up."""

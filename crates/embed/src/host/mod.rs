@@ -2,6 +2,8 @@
 //! forks, signals, logging, and calls that must not block.
 
 mod logger;
+#[cfg(unix)]
+mod streams;
 mod task;
 
 #[doc(inline)]
@@ -12,4 +14,6 @@ pub use grapevine_cluster::support::{
     after_fork_in_child, after_fork_in_parent, before_fork, take_inherited_sockets,
 };
 pub use logger::{LogLine, flush_log, print_log, take_log};
+#[cfg(unix)]
+pub use streams::reserve_standard_streams;
 pub use task::Task;
