@@ -99,9 +99,11 @@ function checkString(name, text) {
 /** Rounds a time up to whole milliseconds. Throws a TypeError unless it is a time or undefined. */
 function milliseconds(name, time) {
   if (time === undefined) return undefined
-  if (!Number.isFinite(time) || time < 0)
+  const isEndless = name === 'timeout' && time === Infinity
+  if (!(Number.isFinite(time) || isEndless) || time < 0)
     throw new TypeError(`${name} must be a number of milliseconds, 0 or more`)
-  return Math.ceil(time)
+  // JSON would write a much larger number with an exponent, which the agent refuses.
+  return Math.min(Math.ceil(time), Number.MAX_SAFE_INTEGER)
 }
 
 /** A handler for rejections that ignores errors with this code. */

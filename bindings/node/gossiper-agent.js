@@ -15,9 +15,10 @@ const { Mirror } = require('./mirror')
 const { argumentsOf, environment, normalize } = require('./settings')
 const { Deadline } = require('./waiting')
 
-// The original package stops immediately, and has no limit for values. The encoded form of a value
-// can be more than twice as long as its JSON.
+// The original package stops immediately, and accepts values of any size from its peers.
 const DEFAULTS = { leave_timeout: 1000, 'limits.value_bytes': 4 << 20 }
+// What other kinds of member accept by default.
+const VALUE_BYTES = 65_536
 // The number of keys that are sent to the agent before waiting for its replies.
 const WINDOW = 64
 // A restarted agent also contacts this many of the peers that were alive, as it may have no seeds.
@@ -27,6 +28,8 @@ const MAX_RESTARTS = 5
 const STABLE_MS = 10_000
 const RESTART_DELAY_MS = 100
 const TICK_MS = 1000
+// The agent's refusal to admit other hosts, whose advice doesn't mention `presharedKey`.
+const NEEDS_KEY = /without an encryption key/
 const HEARTBEAT = '__heartbeat__'
 // Every member has to derive the same key, so changing any of this splits running clusters.
 const SCRYPT = { salt: 'grapevine-cluster Gossiper', bytes: 32, cost: { N: 16384, r: 8, p: 1 } }
@@ -60,6 +63,12 @@ class GossiperAgent {
     this.#gossiper = gossiper
     this.#options = { program, settings }
     this.#mirror = new Mirror(gossiper.peers, (...report) => this.report(...report))
+  }
+
+  /** The largest value that this member may set, which its peers have to accept. */
+  get maxValueBytes() {
+    const settings = normalize(this.#options.settings ?? {})
+    return Number(settings['limits.value_bytes'] ?? VALUE_BYTES)
   }
 
   start() {
@@ -151,7 +160,7 @@ class GossiperAgent {
       this.#setIdentity(await agent.identity())
     } catch (error) {
       await agent.close()
-      throw error
+      throw NEEDS_KEY.test(error.message) ? keyIsMissing(settings.bind) : error
     }
     this.#attach(agent)
   }
@@ -297,6 +306,15 @@ class GossiperAgent {
 
 function peerName(address, port) {
   return isIPv6(address) ? `[${address}]:${port}` : `${address}:${port}`
+}
+
+function keyIsMissing(address) {
+  return refused(
+    'config',
+    `without an encryption key, any host that can reach the Gossiper at ${address} could join the ` +
+      'cluster; run `npx grapevine keygen` and give its output to every member as `presharedKey`, ' +
+      'or if you trust everyone on the network, pass `settings: { allow_plaintext: true }`',
+  )
 }
 
 /** Derives the encryption key, and writes it to the file `key` in a new private directory. */

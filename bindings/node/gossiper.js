@@ -3,13 +3,13 @@
 
 const { EventEmitter } = require('node:events')
 const { inherits } = require('node:util')
+const { encodedBytes } = require('./encoded-size')
 const { refused } = require('./errors')
 const { GossiperAgent, peerName } = require('./gossiper-agent')
 const { Peer } = require('./mirror')
 const { checkSecurityOption, checkNoMore } = require('./settings')
 
 const MAX_KEY_BYTES = 256
-const MAX_VALUE_BYTES = 1_000_000
 const RESERVED_PREFIX = 'grapevine/'
 // `setTimeout` fires immediately if it is given a longer delay.
 const MAX_TIMER_MS = 2 ** 31 - 1
@@ -220,7 +220,7 @@ function setLocal(gossiper, key, value, expires) {
   // As in the original package, peers receive null for a value that JSON can't represent, such as
   // undefined.
   const json = JSON.stringify(value) ?? 'null'
-  checkEntry(key, json)
+  checkEntry(key, json, agents.get(gossiper).maxValueBytes)
   const { entries } = gossiper.my_state
   const previous = entries.get(key)
   clearTimeout(previous?.timer)
@@ -233,7 +233,7 @@ function setLocal(gossiper, key, value, expires) {
   agents.get(gossiper).report('update', gossiper.my_state, key, value, expires)
 }
 
-function checkEntry(key, json) {
+function checkEntry(key, json, maxValueBytes) {
   const keyBytes = Buffer.byteLength(key)
   if (keyBytes > MAX_KEY_BYTES) {
     throw refused(
@@ -247,10 +247,11 @@ function checkEntry(key, json) {
       `keys that start with ${RESERVED_PREFIX} are reserved; rename ${key}`,
     )
   }
-  const valueBytes = Buffer.byteLength(json)
-  if (valueBytes > MAX_VALUE_BYTES) {
-    const size = `${valueBytes} bytes long as JSON (the limit is ${MAX_VALUE_BYTES})`
-    throw refused('value_too_large', `the value of ${key} is ${size}; split it across several keys`)
+  const valueBytes = encodedBytes(json)
+  if (valueBytes > maxValueBytes) {
+    const size = `${valueBytes} bytes long when encoded (the limit is ${maxValueBytes})`
+    const advice = "split it across several keys, or raise 'limits.value_bytes' on every member"
+    throw refused('value_too_large', `the value of ${key} is ${size}; ${advice}`)
   }
 }
 

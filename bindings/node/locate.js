@@ -5,6 +5,7 @@ const fs = require('node:fs')
 const { connect, isIP } = require('node:net')
 const { tmpdir } = require('node:os')
 const { basename, dirname, join, resolve } = require('node:path')
+const { reserveStandardStreams } = require('./standard-streams')
 
 const DEFAULT_PORT = 9000
 const SERVICE_CONTROL = '/run/grapevine/control.sock'
@@ -124,6 +125,7 @@ function isPrivate(folder, forbidden = 0o077) {
 }
 
 function isRunning(control) {
+  reserveStandardStreams()
   return new Promise((done) => {
     const socket = connect(control, () => done(true))
     socket.on('connect', () => socket.destroy())

@@ -138,7 +138,7 @@ test('keys set before and during the start arrive after new_peer', async (t) => 
   const [seed] = await cluster(t, {})
   const heard = []
   seed.on('new_peer', (peer) => peer.on('update', (key) => heard.push(key)))
-  const owner = create(t, { seeds: [`localhost:${seed.port}`], address: '0.0.0.0' })
+  const owner = create(t, { seeds: [`localhost:${seed.port}`], address: '0.0.0.0', settings: { allow_plaintext: true } })
   owner.setLocalState('before', 1)
   owner.start()
   owner.setLocalState('during', 2)
@@ -252,7 +252,7 @@ test('a crashed agent is replaced, and it is an error if that fails', async (t) 
 })
 
 test('odd keys and values arrive, or fail loudly', async (t) => {
-  const [owner, reader] = await cluster(t, {}, {})
+  const [owner, reader] = await cluster(t, { settings: { 'limits.value_bytes': 2 << 20 } }, {})
   const odd = JSON.parse('{"__proto__": {"polluted": true}}')
   const large = Array(200_000).fill(0.1)
   owner.setLocalState('__proto__', odd)
@@ -264,7 +264,7 @@ test('odd keys and values arrive, or fail loudly', async (t) => {
   assert.deepEqual(reader.peerValue(owner.peer_name, 'large'), large)
   assert.equal({}.polluted, undefined)
 
-  assert.throws(() => owner.setLocalState('large', 'x'.repeat(1 << 20)), {
+  assert.throws(() => owner.setLocalState('large', 'x'.repeat(2 << 20)), {
     code: 'value_too_large',
   })
   assert.throws(() => owner.setLocalState('k'.repeat(257), 1), { code: 'key_too_long' })

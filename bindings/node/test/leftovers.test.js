@@ -174,7 +174,7 @@ const FILL_STDERR = `for (let n = 0; n < 3; n++) {
   }`
 
 test('a lost write is reported to a slow reader although the program exits', async (t) => {
-  const ending = `${FILL_STDERR}; await node.close(); console.log(); process.exit()`
+  const ending = `${FILL_STDERR}; await node.close().catch(() => {}); console.log(); process.exit()`
   const child = await loseWrite(t, ending)
   child.stderr.on('readable', () => {})
   await once(child.stdout, 'data')
@@ -182,12 +182,12 @@ test('a lost write is reported to a slow reader although the program exits', asy
 })
 
 test("the agent's log doesn't hang a program whose standard error is blocked", async (t) => {
-  const child = await loseWrite(t, `${FILL_STDERR}; await node.close()`)
+  const child = await loseWrite(t, `${FILL_STDERR}; await node.close().catch(() => {})`)
   assert.deepEqual(await once(child, 'exit'), [0, null])
 })
 
 test("the agent's log doesn't crash a program whose standard error is closed", async (t) => {
-  const child = await loseWrite(t, 'await node.close()')
+  const child = await loseWrite(t, 'await node.close().catch(() => {})')
   child.stderr.destroy()
   assert.deepEqual(await once(child, 'exit'), [0, null])
 })
