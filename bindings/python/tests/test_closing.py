@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 from conftest import LONG, code_of
-
 from grapevine import Node
 
 

@@ -9,7 +9,6 @@ import time
 
 import pytest
 from conftest import LONG, Agent
-
 from grapevine import Node, attach
 
 ENDLESS = [math.inf, sys.maxsize, sys.float_info.max]

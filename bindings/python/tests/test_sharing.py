@@ -195,7 +195,7 @@ def test_no_timeout_and_a_ttl_of_zero(node):
         assert keys.get("k") is None
 
 
-def test_leaving_reports_a_write_that_reached_nobody(other, caplog, monkeypatch):
+def test_leaving_reports_a_write_that_reached_nobody(other, monkeypatch):
     peers = [other, Node()]
     nodes = [Node(seed=peer.addr) for peer in peers]
     assert all(node.wait_joined(LONG) for node in nodes)
@@ -205,9 +205,9 @@ def test_leaving_reports_a_write_that_reached_nobody(other, caplog, monkeypatch)
     assert code_of(nodes[0].leave, 0.05) == "not_replicated"
     nodes[0].close()
     monkeypatch.setattr(nodes[1], "leave", lambda: Node.leave(nodes[1], 0.05))
-    with nodes[1] as node:
+    with pytest.raises(Error) as raised, nodes[1] as node:
         node.shared.set("b", 1)
-    assert "while leaving" in caplog.text and code_of(node.health) == "closed"
+    assert raised.value.code == "not_replicated" and code_of(node.health) == "closed"
 
 
 def test_attached_node_fails_while_the_agent_is_joining(agent):
