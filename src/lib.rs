@@ -22,8 +22,9 @@
 //! web.wait_joined(Duration::from_secs(10))?;
 //! # Ok::<(), grapevine_cluster::Error>(())
 //! ```
-//! These nodes use free ports on loopback. On real hosts, add `.bind("0.0.0.0:9000")`, or let
-//! [`Builder::settings_from_env`] read `GRAPEVINE_BIND`, `GRAPEVINE_SEED` and the other settings.
+//! These nodes use free ports on loopback. On real hosts, add `.bind("0.0.0.0:9000")` and a
+//! `key_file`, or let [`Builder::settings_from_env`] read `GRAPEVINE_BIND`, `GRAPEVINE_KEY_FILE` and
+//! the other settings.
 //!
 //! Install a logger, such as `env_logger` here. A node reports trouble through the `log` crate, so
 //! without one you won't hear of a duplicate name, an unprotected port or a node that is cut off.

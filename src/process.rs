@@ -1,6 +1,7 @@
 //! Process-wide tracking of this library's threads and sockets.
 
 mod stack;
+pub(crate) mod streams;
 
 use std::io;
 use std::ops::Deref;

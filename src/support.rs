@@ -41,6 +41,7 @@ pub use crate::member::{milliseconds, whole_milliseconds};
 // The Prometheus text format.
 pub use crate::node::metrics::{Text, label};
 // Threads and sockets are tracked per process, so that a forked child can be handled.
+pub use crate::process::streams::reserve_standard_streams;
 #[cfg(unix)]
 pub use crate::process::take_inherited_sockets;
 pub use crate::process::{SpawnHook, Unshared, has_lost_threads, set_spawn_hook, spawn};

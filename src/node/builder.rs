@@ -33,6 +33,7 @@ use crate::value::IntoValue;
 ///     .name("web-1")
 ///     .zone("eu-west-1a")
 ///     .bind("0.0.0.0:9000")
+///     .setting("key_file", "cluster.keys")
 ///     .seed("gossip.example.org")
 ///     .cluster("production")
 ///     .interval(Duration::from_millis(500))
@@ -210,6 +211,7 @@ impl Builder {
     ///
     /// let node = grapevine_cluster::Node::builder()
     ///     .bind("0.0.0.0:9000")
+    ///     .setting("key_file", "cluster.keys")
     ///     .seed_lookup("shop-inventory", || {
     ///         let inventory = std::fs::read_to_string("/etc/shop/hosts")?;
     ///         let addresses = inventory.split_whitespace();
@@ -588,6 +590,7 @@ impl Builder {
             return Err(Error::Forked);
         }
         self.config.validate()?;
+        process::streams::reserve_standard_streams();
         let addr = self.config.bind;
         let transport = match self.transport {
             Some(transport) => transport,

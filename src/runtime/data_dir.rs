@@ -220,6 +220,7 @@ fn is_same_file(left: &fs::Metadata, right: &fs::Metadata) -> bool {
 
 /// The options for writing a file that only its owner can read.
 fn private_file() -> OpenOptions {
+    crate::process::streams::reserve_standard_streams();
     let mut options = File::options();
     options.write(true);
     #[cfg(unix)]

@@ -1,5 +1,8 @@
 //! A program with more thread-local storage than the library's threads have stack.
 
+#[macro_use]
+extern crate grapevine_watchdog;
+
 use std::hint::black_box;
 use std::time::Duration;
 

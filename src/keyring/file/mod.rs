@@ -284,6 +284,7 @@ fn copy_acl(path: &Path, new: &File) -> rustix::io::Result<()> {
 
 /// Creates a file that only its owner can access, and removes it if the write fails.
 fn write_new(path: &Path, keyring: &Keyring) -> io::Result<File> {
+    crate::process::streams::reserve_standard_streams();
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
     #[cfg(unix)]

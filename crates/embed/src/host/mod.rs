@@ -2,10 +2,9 @@
 //! forks, signals, logging, and calls that must not block.
 
 mod logger;
-#[cfg(unix)]
-mod streams;
 mod task;
 
+pub use grapevine_cluster::support::reserve_standard_streams;
 #[doc(inline)]
 pub use grapevine_cluster::support::{SpawnHook, has_lost_threads, set_spawn_hook};
 #[cfg(unix)]
@@ -14,6 +13,4 @@ pub use grapevine_cluster::support::{
     after_fork_in_child, after_fork_in_parent, before_fork, take_inherited_sockets,
 };
 pub use logger::{LogLine, flush_log, print_log, take_log};
-#[cfg(unix)]
-pub use streams::reserve_standard_streams;
 pub use task::Task;

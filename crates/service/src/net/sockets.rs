@@ -30,6 +30,7 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 
 /// Listens on an address. `[::]` accepts IPv4 as well.
 pub(crate) fn listen(addr: SocketAddr) -> io::Result<Unshared<TcpListener>> {
+    grapevine_cluster::support::reserve_standard_streams();
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
     if addr.is_ipv6() {
         socket.set_only_v6(addr.ip() != IpAddr::V6(Ipv6Addr::UNSPECIFIED))?;
@@ -75,6 +76,7 @@ pub(crate) fn reachable(bound: SocketAddr) -> SocketAddr {
 }
 
 pub(crate) fn connect(addr: SocketAddr, timeout: Duration) -> io::Result<Stream> {
+    grapevine_cluster::support::reserve_standard_streams();
     let stream = Stream::new(TcpStream::connect_timeout(&addr, timeout)?);
     if stream.local_addr()? == addr {
         // Nothing is listening there, and the OS picked the same port for this socket, which is now

@@ -130,6 +130,7 @@ fn accept_until_closed(
     runtime: &Arc<Runtime>,
 ) {
     while !runtime.is_closed() {
+        grapevine_cluster::support::reserve_standard_streams();
         let accepted = listener.accept();
         if runtime.is_closed() {
             break;
