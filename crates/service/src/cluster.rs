@@ -166,11 +166,13 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
     let mut published_as = None;
     let mut pin_check = never();
     // The requests that come with the join are about the actions of earlier processes.
-    let mut has_joined = node.health().is_ready();
+    let mut has_joined = false;
     let mut own_absence_ends = None;
     let (_, absence_changed) = &runtime.absence_changed;
     runtime.directory.refresh_all(node);
     loop {
+        // The node may have been ready before the subscription, or before its events were read.
+        has_joined = has_joined || node.health().is_ready() && events.readable().is_empty();
         let deadline = runtime.directory.expire().into_iter().chain(own_absence_ends).min();
         let event = select! {
             recv(events.readable()) -> _ => events.try_recv(),
