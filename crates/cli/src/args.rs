@@ -918,7 +918,8 @@ pub struct AgentArgs {
                          wrong_cluster,missed"
     )]
     pub on_event_names: Vec<String>,
-    /// How many --on-event commands may run concurrently, 1 to 64. Use 1 to handle events in order.
+    /// How many --on-event commands may run concurrently, 1 to 64. One member's events are always
+    /// handled in order.
     #[arg(long, value_name = "N", default_value_t = 4)]
     pub on_event_jobs: usize,
     /// How long an --on-event command may run before it is killed, 1ms to 1h.

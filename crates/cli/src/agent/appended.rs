@@ -5,6 +5,9 @@
 
 use toml::de::{DeTable, DeValue};
 
+/// The settings of one word that take a number or a switch.
+const NOT_TEXT: [&str; 2] = ["fanout", "json"];
+
 /// A line among the initial keys that reads like a setting.
 pub struct Appended<'a> {
     /// The name as it was written, such as `limits.keys`.
@@ -37,6 +40,10 @@ pub fn find<'a>(file: &DeTable<'_>, text: &'a str, known: &[String]) -> Vec<Appe
             let is_setting = match value.get_ref() {
                 DeValue::Table(fields) => {
                     fields.keys().any(|field| is_known(&format!("{name}.{}", field.get_ref())))
+                }
+                // `http = 80` is a port, because that setting would need an address.
+                DeValue::Integer(_) | DeValue::Float(_) | DeValue::Boolean(_) => {
+                    is_known(name) && (name.contains(['_', '-', '.']) || NOT_TEXT.contains(&name))
                 }
                 _ => is_known(name),
             };

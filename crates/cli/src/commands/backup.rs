@@ -182,10 +182,12 @@ fn stands_for(written: &serde_json::Value, exact: &serde_json::Value) -> bool {
             let has = |(key, b)| written.get(key).is_some_and(|a| stands_for(a, b));
             written.len() == exact.len() && exact.iter().all(has)
         }
-        (Number(written), Number(exact)) if exact.is_f64() => exact.as_f64().is_some_and(|wide| {
-            let single = wide as f32;
-            f64::from(single) == wide && single.to_string().parse().ok() == written.as_f64()
-        }),
+        (Number(written), Number(exact)) if written.is_f64() && exact.is_f64() => {
+            exact.as_f64().is_some_and(|wide| {
+                let single = wide as f32;
+                f64::from(single) == wide && single.to_string().parse().ok() == written.as_f64()
+            })
+        }
         _ => false,
     }
 }

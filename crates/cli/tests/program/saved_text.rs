@@ -137,10 +137,11 @@ fn setting_that_was_appended_to_the_keys_is_refused() {
 
 #[test]
 fn keys_may_be_named_like_settings() {
-    let file = saved("[set]\nzone = 1\n'seed' = 2\nweb = { http = 3 }\n[set.limits]\nkeys = 4\n");
+    let file =
+        saved("[set]\nzone = 'a'\n'seed' = 'b'\n[set.web]\nhttp = 3\n[set.limits]\nkeys = 4\n");
     let agent = Agent::start(&["--config", path(&file)]);
     let values = ["zone", "seed", "web", "limits"].map(|key| value(&agent, key));
-    assert_eq!(values, [json!(1), json!(2), json!({"http": 3}), json!({"keys": 4})]);
+    assert_eq!(values, [json!("a"), json!("b"), json!({"http": 3}), json!({"keys": 4})]);
     agent.logs("line 2: publishing `zone`");
 }
 
