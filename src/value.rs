@@ -231,7 +231,7 @@ pub enum Json {
     Bool(bool),
     Signed(i64),
     Unsigned(u64),
-    /// Only widened in text if it [has no fraction](widen_if_whole).
+    /// Only widened in text if it has no fraction.
     Single(#[serde(serialize_with = "as_single")] f32),
     Double(f64),
     Text(String),
