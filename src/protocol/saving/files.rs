@@ -3,9 +3,10 @@
 use std::io;
 
 use crate::member::PeerAddr;
-use crate::protocol::replication::shared::SET_ASIDE;
 use crate::protocol::saving::log::{Frame, Log, Tail, Unreadable};
 
+/// The values that were removed after a long absence.
+pub(super) const SET_ASIDE: &str = "shared-keys.removed";
 /// The remembered peers.
 pub(crate) const PEERS: &str = "peers";
 /// A snapshot of the shared keys, and the changes since.

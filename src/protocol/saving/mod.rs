@@ -152,11 +152,9 @@ impl Saver {
         let downtime =
             if is_clock_wrong { Downtime::Unknown } else { Downtime::Counted(age(latest)) };
         shared::guess_ttls(cx, u64::MAX, downtime);
-        cx.table.note_absence(if is_clock_wrong {
-            u64::MAX
-        } else {
-            wall_ms.saturating_mul(1_000)
-        });
+        if !is_clock_wrong {
+            cx.table.note_absence(wall_ms.saturating_mul(1_000));
+        }
         self.saved = cx.table.changes();
         if latest.saved_ms >= YEAR_2020_MS {
             self.restored = Some(Restored {
@@ -241,7 +239,18 @@ impl Saver {
         wall_ms: u64,
         peers: String,
     ) -> Option<Save> {
-        self.set_aside = cx.table.take_set_aside().or(self.set_aside.take());
+        if let Some(values) = cx.table.take_set_aside() {
+            log_at!(
+                cx.out,
+                Warn,
+                Storage,
+                "keeping a copy of {} shared keys in {}, in the data directory; they were removed \
+                 because they seem to have been deleted while their host was off",
+                values.0.len(),
+                files::SET_ASIDE
+            );
+            self.set_aside = Some(values);
+        }
         self.next_check = now + PERIOD;
         let wall_ms = self.plausible_time(now, wall_ms);
         let keys = self.keys_to_save(cx, epoch_ms(now, wall_ms));

@@ -5,16 +5,23 @@
 use crate::protocol::state::sorted::SortedMap;
 use crate::value::Key;
 
-/// The time in which a table that came from a disk has seen no deletions.
+/// After a shorter time, a key that the others lack is more likely to be one that they have missed.
+const LONG_ABSENCE: u64 = 10 * 24 * 3600 * 1_000_000;
+
+/// A long time in which a table that came from a disk has seen no writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Absence {
-    /// The latest deletion on the disk, or 0.
+    /// The latest write on the disk.
     pub(crate) from: u64,
     /// When the table was loaded.
     pub(crate) until: u64,
 }
 
 impl Absence {
+    pub(super) fn if_long(from: u64, until: u64) -> Option<Absence> {
+        (until.saturating_sub(from) >= LONG_ABSENCE).then_some(Absence { from, until })
+    }
+
     /// Whether a table with this [horizon](History::horizon) only remembers deletions that are
     /// later than the saved ones, so that those in between may be in neither table.
     pub(crate) fn leaves_gap_before(self, horizon: u64) -> bool {

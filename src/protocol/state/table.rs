@@ -8,7 +8,7 @@ use crate::instant::Instant;
 use crate::protocol::clock::Limiter;
 use crate::protocol::state::absence::{Absence, Audit, History};
 use crate::protocol::state::map::MapSize;
-use crate::protocol::state::shared_record::SharedRecord;
+use crate::protocol::state::shared_record::{SharedRecord, Stamp};
 use crate::protocol::state::sorted::SortedMap;
 use crate::protocol::state::tombstones::{Ranking, Tombstones};
 use crate::value::Key;
@@ -55,8 +55,10 @@ pub struct Table {
     dropped_up_to: Vec<u64>,
     absence: Option<Absence>,
     audit: Option<Audit>,
-    /// The values that an audit has removed, until the saver takes them.
-    set_aside: Option<TableSnapshot>,
+    /// The values that an audit has removed, here or on another member.
+    set_aside: SortedMap<Key, Row>,
+    /// Whether the saver has yet to take some of them.
+    is_set_aside_unsaved: bool,
     /// For records from the future, and for tombstones that are dropped early.
     pub(crate) timestamp_warnings: Limiter,
     pub(crate) tombstone_warnings: Limiter,
@@ -264,7 +266,9 @@ impl Table {
 impl Table {
     /// Notes that the table was loaded from a disk at this time.
     pub(crate) fn note_absence(&mut self, until: u64) {
-        self.absence = Some(Absence { from: self.deletions.latest().unwrap_or(0), until });
+        let times = self.rows.iter().map(|(_, row)| row.record.stamp().written());
+        let latest = times.filter(|time| *time <= until).max();
+        self.absence = latest.and_then(|from| Absence::if_long(from, until));
     }
 
     pub(crate) fn history(&self) -> History {
@@ -313,15 +317,22 @@ impl Table {
         old.map(|(key, _)| key).filter(|key| confirmed.get(*key).is_none()).cloned().collect()
     }
 
-    /// Keeps a copy of the records of these keys, which are sorted.
-    pub(crate) fn set_aside(&mut self, keys: &[Key]) {
-        let mut rows = self.rows.clone();
-        rows.retain(|key| keys.binary_search(key).is_ok());
-        self.set_aside = Some(TableSnapshot(rows));
+    /// Keeps a copy of a key's value if `record` is the tombstone that an audit has made of it. Any
+    /// other tombstone for a value without a TTL is a write of its own.
+    pub(crate) fn set_aside_if_buried(&mut self, key: &Key, record: &SharedRecord) {
+        let Some(row) = self.rows.get(key).filter(|_| record.is_tombstone()) else { return };
+        let is_lasting = !row.record.is_tombstone() && row.record.deadline().is_none();
+        let old = row.record.stamp();
+        if is_lasting && old == (Stamp { keep: old.keep, ..record.stamp() }) {
+            self.set_aside.insert(key.clone(), row.clone());
+            self.is_set_aside_unsaved = true;
+        }
     }
 
+    /// Returns all values that were set aside, if there are new ones among them.
     pub(crate) fn take_set_aside(&mut self) -> Option<TableSnapshot> {
-        self.set_aside.take()
+        let has_news = std::mem::take(&mut self.is_set_aside_unsaved);
+        has_news.then(|| TableSnapshot(self.set_aside.clone()))
     }
 }
 

@@ -55,11 +55,6 @@ impl Tombstones {
         (self.kept.len() > KEPT_DELETIONS / 2).then_some(*oldest)
     }
 
-    /// The time of the newest tombstone.
-    pub(super) fn latest(&self) -> Option<u64> {
-        self.kept.last_key().map(|(time, _)| *time)
-    }
-
     /// Whether a tombstone from exactly this time is kept.
     pub(super) fn has_one_at(&self, time: u64) -> bool {
         let first = (time, Key::from(""));

@@ -2,7 +2,8 @@
 //!
 //! Every page tells its table's [`History`]. If the two tables have a gap between them, the one that
 //! stayed ignores the old values of the one that was away. That one fetches the whole table, and
-//! sets aside each old value that isn't in it.
+//! removes each old value that isn't in it. That is a guess, so it is only made after a long
+//! absence, and every member with a data directory keeps a copy of what it loses that way.
 
 use crate::protocol::context::Context;
 use crate::protocol::logging::log_at;
@@ -10,8 +11,6 @@ use crate::protocol::replication::shared::writes::bury;
 use crate::protocol::state::{History, SharedRecord, Table};
 use crate::protocol::wire::{SharedContent, SharedItem};
 
-/// The file in the data directory for the values that were set aside.
-pub(crate) const SET_ASIDE: &str = "shared-keys.removed";
 /// How many keys the log names.
 const NAMED_KEYS: usize = 10;
 
@@ -66,7 +65,7 @@ impl Gap {
         }
     }
 
-    /// Sets aside what the server lacks. Call this once its whole table has arrived.
+    /// Removes what the server lacks. Call this once its whole table has arrived.
     pub(super) fn close(&self, cx: &mut Context) {
         if !self.asks_for_all || self.has_unreliable_page {
             return;
@@ -76,21 +75,15 @@ impl Gap {
             return;
         }
         let named: Vec<&str> = unconfirmed.iter().take(NAMED_KEYS).map(|key| &**key).collect();
-        let copy = match &cx.config.data_dir {
-            Some(path) => format!("their values are kept in {}", path.join(SET_ASIDE).display()),
-            None => "the member that they came from keeps their values".to_owned(),
-        };
         log_at!(
             cx.out,
             Warn,
             Replication,
             "removing {} shared keys that the cluster doesn't have, including {named:?}, because \
-             they were saved before deletions that it has since forgotten; {copy}",
+             they come from a data directory that is over ten days old, and the cluster no longer \
+             remembers all deletions since",
             unconfirmed.len()
         );
-        if cx.config.data_dir.is_some() {
-            cx.table.set_aside(&unconfirmed);
-        }
         for key in &unconfirmed {
             bury(cx, key);
         }

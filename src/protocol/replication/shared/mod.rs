@@ -11,7 +11,6 @@ mod pull;
 mod announcements;
 mod repair;
 
-pub(crate) use forgotten::SET_ASIDE;
 pub(crate) use receipts::{Receipts, not_replicated};
 pub(crate) use repair::Repair;
 pub use writes::SharedChange;

@@ -314,6 +314,9 @@ fn store(cx: &mut Context, key: &Key, mut record: SharedRecord) {
     if record.is_tombstone() && cx.table.rivals_of(&record) >= MOST_TOMBSTONES {
         record.set_deadline(None);
     }
+    if cx.config.data_dir.is_some() {
+        cx.table.set_aside_if_buried(key, &record);
+    }
     if let Some(dropped) = cx.table.insert(key, record) {
         warn_if_needed(cx, &dropped);
     }
