@@ -29,8 +29,9 @@ pub fn check_addresses(config: &ServiceConfig, http: Option<&HttpSettings>) -> R
     Ok(())
 }
 
-/// Fails as a start would if the node lacks the keys for its addresses.
+/// Fails as a start would if the node lacks the keys or the cluster name for its addresses.
 pub fn check_access(node: &Config, service: &ServiceConfig) -> Result<(), Error> {
+    node.check_cluster_is_named(node.bind)?;
     Listener::Gossip(node.bind).check_before_start(node)?;
     service.listen.map_or(Ok(()), |addr| Listener::Calls(addr).check_before_start(node))
 }

@@ -43,6 +43,12 @@ fn network_address_needs_a_key_or_the_setting() {
 }
 
 #[test]
+fn check_notices_a_missing_cluster_name() {
+    let args = ["--check", "--allow-plaintext", "--bind", "0.0.0.0:0", "--data-dir", "unused"];
+    assert!(Process::start(&mut agent_command(&args)).end().misused().contains("--cluster"));
+}
+
+#[test]
 fn turning_encryption_off_needs_the_setting() {
     let folder = TempDir::new().unwrap();
     let file = key_file(&folder, "keys", &ring(&[&new_key()], Encryption::Accept));
