@@ -18,6 +18,7 @@ use crate::harness::{Agent, LONG, Process, is_keyed, lines, program, quoted, unt
 use crate::http::get;
 use crate::outputs::in_terminal;
 
+const TOKEN: &str = "a-token-of-some-length";
 /// An ordinary key and value. It is written last, and every reader has to get as far.
 const LAST: &str = "the-last-one";
 /// It has no NUL, so that it can be an argument.
@@ -81,8 +82,7 @@ fn served_command_receives_extreme_patterns_and_messages() {
     let pattern = pattern_with(&format!("\0{ESCAPES}"));
     let serve = format!("{pattern}=printenv GRAPEVINE_PATTERN >&2 && cat");
     let local = "127.0.0.1:0";
-    let agent =
-        Agent::start(&["--listen", local, "--http", local, "--log=debug", "--serve", &serve]);
+    let (agent, _token) = with_page(&["--listen", local, "--log=debug", "--serve", &serve]);
     let member = member(&agent, "odd");
     member.wait_for(&pattern, LONG).unwrap();
     let data = json!({"data": [texts(), u64::MAX, "\0".repeat(10_000)]});
@@ -99,9 +99,8 @@ fn check_values(seed: u64, values: Vec<Vec<u8>>) {
     let folder = TempDir::new().unwrap();
     let files = ["hook", "watch", "shared"].map(|name| folder.path().join(name));
     let [hook, watch, shared] = files.each_ref().map(|file| format!("cat >> {}", quoted(file)));
-    let options =
-        ["--http", "127.0.0.1:0", "--log=debug", "--on-event-names=all", "--on-event", &hook];
-    let mut agent = Agent::start(&options);
+    let (mut agent, _token) =
+        with_page(&["--log=debug", "--on-event-names=all", "--on-event", &hook]);
     let names = ["漢".repeat(21), "__proto__".into(), "$(x)`'\"\\<b>%n".into(), "n".repeat(253)];
     let member = member(&agent, &names[seed as usize % names.len()]);
     let mut streams = start_streams(&agent, member.node());
@@ -225,15 +224,24 @@ fn check_commands(agent: &Agent, name: &str, keys: &[String]) {
     }
 }
 
+/// The page needs a token if the tests run with keys.
+fn with_page(args: &[&str]) -> (Agent, tempfile::NamedTempFile) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, TOKEN).unwrap();
+    let http = ["--http", "127.0.0.1:0", "--http-token-file", file.path().to_str().unwrap()];
+    (Agent::start(&[&http, args].concat()), file)
+}
+
 fn check_pages(agent: &Agent, member: &Service) {
+    let token = format!("Authorization: Bearer {TOKEN}\r\n");
     let addr = agent.ready["http"].as_str().unwrap().parse().unwrap();
     let details = format!("/member?peer={}", member.node().addr());
     for path in ["/state?keys=0,1,__proto__&offers=%1B", "/shared", "/health", &details] {
-        let (status, body) = get(addr, path, "");
+        let (status, body) = get(addr, path, &token);
         assert_eq!(status, 200, "{path}");
         assert_json(path, &body);
     }
-    let (status, metrics) = get(addr, "/metrics", "");
+    let (status, metrics) = get(addr, "/metrics", &token);
     assert_eq!(status, 200);
     assert_harmless("/metrics", &metrics);
     assert!(metrics.lines().all(|line| line.starts_with('#') || line.starts_with("grapevine_")));
