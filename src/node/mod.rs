@@ -196,7 +196,7 @@ impl Node {
         Ok((node, prepared))
     }
 
-    #[cfg(any(test, feature = "sim"))]
+    #[cfg(any(all(test, not(shuttle)), feature = "sim"))]
     pub(crate) fn new(backend: Backend, bound: SocketAddr) -> Node {
         Node::with_socket(backend, bound, None)
     }

@@ -29,7 +29,7 @@ fn pending_call_fails_when_the_agent_ends() {
         talk.send(act("a:1").to_string() + "\n");
         program.event(json!({"event": "call"}));
         let ended = agent.terminate();
-        assert_eq!(ended.status, Some(0));
+        assert_eq!(ended.status, Some(1));
         assert!(ended.err.contains(r#"the busy actions are ["a:1"]"#), "{ended:?}");
         assert!(ended.err.contains("were dropped; raise --leave-timeout"), "{ended:?}");
         let error = refusal("connection_lost", &talk.reply());

@@ -217,9 +217,12 @@ fn options_override_variables() {
         command.arg("--control").arg(folder.path().join("control")).env(variable, bad);
         let error = Process::start(&mut command).end().misused();
         assert!(error.starts_with(option), "{variable}: {error}");
-        Agent::start_after(&[listen, &[option, good]].concat(), |command| {
-            command.env(variable, bad);
-        });
+        // These two lists are merged instead.
+        if !["--client", "--serve"].contains(&option) {
+            Agent::start_after(&[listen, &[option, good]].concat(), |command| {
+                command.env(variable, bad);
+            });
+        }
         if variable == "GRAPEVINE_PIN" {
             continue;
         }
