@@ -58,7 +58,8 @@ def test_view_in_c_lists_each_member(other, tmp_path):
 
 
 def test_visitor_lists_and_pings_embedded_members_and_leaves(tmp_path):
-    with Node(cluster="shop", name="embedded") as node:
+    run_script("grapevine keygen --output cluster.keys", tmp_path)
+    with Node(cluster="shop", name="embedded", key_file=tmp_path / "cluster.keys") as node:
         pings = monitoring_code("When a path is blocked", "sh")
         script = monitoring_code("Visit with an agent", "sh")
         script = script.replace("0.0.0.0:9900", free_address()).replace("10.0.0.1:9000", node.addr)
