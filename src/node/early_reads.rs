@@ -30,7 +30,7 @@ thread_local! {
 pub(super) enum Callback {
     /// The node can't join before this has returned.
     Prepare,
-    /// It is called again when more has arrived, so a missing key is no error either.
+    /// A condition runs again when more state arrives, so its reads neither wait nor fail.
     Condition,
 }
 

@@ -1,4 +1,4 @@
-//! Tells this host's addresses from those of other hosts.
+//! Checks whether an address belongs to this host.
 
 use std::net::{IpAddr, UdpSocket};
 

@@ -1,6 +1,6 @@
 //! Tells whether a saved table has missed deletions that other tables have since forgotten.
 //!
-//! Times are those of the writes, in microseconds since 1970.
+//! All times are in microseconds since 1970.
 
 use crate::protocol::state::sorted::SortedMap;
 use crate::value::Key;

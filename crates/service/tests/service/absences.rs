@@ -130,7 +130,8 @@ fn stop_may_follow_a_withdrawal_late_if_it_waits_for_a_call() {
         let general = first(server());
         echo(&general, PURGE, "general");
         let host = join(&general, server());
-        let (specific, slow) = (serve(&host, None), host.inbox(1));
+        let specific = serve(&host, None);
+        let slow = host.inbox(1);
         slow.add("cmd:slow", None).unwrap();
         let busy = if busy_pattern == DRY { &specific } else { &slow };
         finds_offers(&general, DRY, 1);

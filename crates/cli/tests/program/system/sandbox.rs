@@ -1,5 +1,5 @@
 //! Agents that can't list the host's addresses, as under systemd's `RestrictAddressFamilies`, or
-//! that can bind those of other hosts.
+//! that can bind another host's address.
 
 use std::env;
 use std::net::{IpAddr, UdpSocket};
