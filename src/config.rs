@@ -21,6 +21,8 @@ const DEFAULT_CLUSTER: &str = "grapevine";
 
 /// The maximum length of a key in bytes.
 pub(crate) const MAX_KEY_BYTES: usize = 256;
+/// The highest setting of `limits.value_bytes`.
+pub const MAX_VALUE_BYTES: usize = 16 << 20;
 
 /// A node's settings, which the methods of [`Builder`](crate::Builder) describe. Not public API.
 #[doc(hidden)]
@@ -260,7 +262,7 @@ impl Config {
         let limits = &self.limits;
         in_range("limits.peers", limits.peers, 1, 65_536)?;
         in_range("limits.keys", limits.keys, 1, 1 << 20)?;
-        in_range("limits.value_bytes", limits.value_bytes, 1, 16 << 20)?;
+        in_range("limits.value_bytes", limits.value_bytes, 1, MAX_VALUE_BYTES)?;
         in_range("limits.map_bytes", limits.map_bytes, 1 << 10, at_most(4 << 30))?;
         in_range("limits.total_bytes", limits.total_bytes, 1 << 10, at_most(1 << 40))?;
         in_range("limits.transfer_datagrams", limits.transfer_datagrams, 8, 1_024)?;

@@ -153,7 +153,8 @@ pub enum Error {
     )]
     #[non_exhaustive]
     ValueTooLarge {
-        /// The encoded size of the value in bytes.
+        /// The encoded size of the value in bytes. If it is so far over the limit that it wasn't
+        /// converted, this is the size of its JSON.
         len: usize,
         /// The limit in bytes.
         limit: usize,

@@ -54,8 +54,9 @@ pub use crate::runtime::pollable::PollSignal;
 pub use crate::runtime::subscription::{Published, Subscribers};
 // The rules for values, which also apply to calls.
 pub use crate::portable::{BYTES_KEY, ExactNumbers, INTEGER_TOO_LARGE, TOO_PRECISE, fits_float};
-// Reading any serde data as JSON.
-pub use crate::value::{Json, JsonSeed};
+// Converting values as a stream.
+pub use crate::config::MAX_VALUE_BYTES;
+pub use crate::value::{Item, Items, Transcoded, read_items, value_of_json};
 
 /// The log target of the decisions about where calls go.
 pub const CALLS_LOG_TARGET: &str = Subject::Calls.target();
@@ -95,6 +96,16 @@ pub fn is_simulated(node: &crate::node::Node) -> bool {
 /// Returns how long a node remembers a peer that has failed or left.
 pub fn grace(node: &crate::node::Node) -> std::time::Duration {
     node.with_core(|core, _| core.config().grace)
+}
+
+/// Returns a node's `limits.value_bytes`.
+pub fn value_limit(node: &crate::node::Node) -> usize {
+    node.with_core(|core, _| core.config().limits.value_bytes)
+}
+
+/// Returns the error for a value that was refused before it reached a node.
+pub fn value_too_large(len: usize, limit: usize) -> Error {
+    Error::ValueTooLarge { len, limit }
 }
 
 /// Returns whether a start has failed because another process holds an address or the directory.

@@ -76,7 +76,12 @@ pub(crate) trait Write {
     fn put_int(&mut self, value: i64);
     fn put_bin(&mut self, bytes: &[u8]);
     fn put_str(&mut self, text: &str);
+    /// The content must be UTF-8.
+    fn put_str_bytes(&mut self, content: &[u8]);
+    fn put_f32(&mut self, value: f32);
+    fn put_f64(&mut self, value: f64);
     fn put_array(&mut self, fields: usize);
+    fn put_map(&mut self, pairs: usize);
     fn put_nil(&mut self);
     fn put_bool(&mut self, value: bool);
 
@@ -118,7 +123,24 @@ impl Write for Vec<u8> {
     }
 
     fn put_str(&mut self, text: &str) {
-        let _ = rmp::encode::write_str(self, text);
+        self.put_str_bytes(text.as_bytes());
+    }
+
+    fn put_str_bytes(&mut self, content: &[u8]) {
+        let _ = rmp::encode::write_str_len(self, content.len() as u32);
+        self.extend_from_slice(content);
+    }
+
+    fn put_f32(&mut self, value: f32) {
+        let _ = rmp::encode::write_f32(self, value);
+    }
+
+    fn put_f64(&mut self, value: f64) {
+        let _ = rmp::encode::write_f64(self, value);
+    }
+
+    fn put_map(&mut self, pairs: usize) {
+        let _ = rmp::encode::write_map_len(self, pairs as u32);
     }
 
     fn put_array(&mut self, fields: usize) {
@@ -185,8 +207,23 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn str(&mut self) -> Result<&'a str, Malformed> {
+        std::str::from_utf8(self.str_bytes()?).map_err(|_| Malformed)
+    }
+
+    /// Reads a string without checking that it is UTF-8.
+    pub(crate) fn str_bytes(&mut self) -> Result<&'a [u8], Malformed> {
+        // Most strings are shorter than 32 bytes, and have their length in the marker.
+        if let Some((marker @ 0xa0..=0xbf, rest)) = self.rest.split_first() {
+            self.rest = rest;
+            return self.take(u32::from(marker - 0xa0));
+        }
         let len = rmp::decode::read_str_len(&mut self.rest).map_err(|_| Malformed)?;
-        std::str::from_utf8(self.take(len)?).map_err(|_| Malformed)
+        self.take(len)
+    }
+
+    /// Reads an object of a fixed size, and returns the bytes after its marker.
+    pub(crate) fn after_marker<const LEN: usize>(&mut self) -> Result<[u8; LEN], Malformed> {
+        self.take(1 + LEN as u32)?[1..].try_into().map_err(|_| Malformed)
     }
 
     /// Reads an array. `known` goes from the number of required fields to the number that this
@@ -262,6 +299,11 @@ impl<'a> Reader<'a> {
     /// Checks whether the next object is a `bin`, without consuming it.
     pub(crate) fn at_bin(&self) -> bool {
         matches!(self.rest.first(), Some(0xc4..=0xc6))
+    }
+
+    /// Checks whether the next object is a string, without consuming it.
+    pub(crate) fn at_str(&self) -> bool {
+        matches!(self.rest.first(), Some(0xa0..=0xbf | 0xd9..=0xdb))
     }
 
     /// Checks whether the next object is an integer, without consuming it.

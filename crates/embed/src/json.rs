@@ -2,40 +2,97 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use grapevine_cluster::support::{decode_lossy, is_key};
-use grapevine_cluster::{Error, Stats, Value};
-use grapevine_service::json::{parse, parse_typed, parse_value};
+use grapevine_cluster::support::{
+    MAX_VALUE_BYTES, Transcoded, decode_lossy, is_key, value_limit, value_of_json, value_too_large,
+};
+use grapevine_cluster::{Error, Node, Stats, Value};
+use grapevine_service::json::{
+    LONE_SURROGATE, check_exact, has_lone_surrogate, parse_typed, transcode,
+};
 use grapevine_service::{Service, ServiceStats};
 use serde::Serialize;
+use serde::de::IgnoredAny;
+
+/// A value of up to this size is converted whatever the limit, so that the error has its exact size.
+const ALWAYS_CONVERTED_BYTES: usize = 1 << 20;
 
 /// Encodes JSON as a value. `{"$bytes": "BASE64"}` stands for bytes.
 ///
 /// # Errors
 /// Returns [`Error::Encode`] if the text is not JSON, is nested more than 63 levels deep, or
 /// wouldn't come back unchanged because of a long number, a repeated key or a lone surrogate.
+/// Returns [`Error::ValueTooLarge`] if it is far more than any node can store.
 pub fn value_from_json(text: &str) -> Result<Value, Error> {
-    parse_value(text)
+    convert(text, MAX_VALUE_BYTES).map_err(Error::from)
+}
+
+/// Like [`value_from_json`], for a value that `node` will store.
+///
+/// # Errors
+/// As for [`value_from_json`]. If the value is far over the node's limit, this fails without parsing
+/// the rest. The node checks the exact limit.
+pub fn value_for(node: &Node, text: &str) -> Result<Value, Error> {
+    convert(text, value_limit(node)).map_err(Error::from)
 }
 
 /// Encodes a value that a person has typed: JSON such as `80` or `[1, 2]`, or else a string.
 /// `1.10` and `1234e56` are strings; see [`parse_typed`]. JSON may have white space around it.
 ///
 /// # Errors
-/// Returns [`Error::Encode`] if the text is a broken JSON object or list, or JSON that
-/// [`value_from_json`] refuses.
+/// Returns [`Error::Encode`] if the text is a broken JSON object or list, and the errors of
+/// [`value_from_json`] for JSON that it refuses.
 pub fn value_from_text(text: &str) -> Result<Value, Error> {
     // `$(cat FILE)` keeps a Windows file's byte order mark, and half of its last line end.
     let text = decode_lossy(text.as_bytes());
     let text = text.trim_end_matches('\r');
     let json = text.trim();
-    match parse(json) {
-        Err(error) if starts_like_json(json) => Err(Error::encode(format!(
+    if !json.starts_with(['"', '[', '{']) {
+        return if parse_typed(json) == json { Value::encode(text) } else { value_from_json(json) };
+    }
+    // Unlike the conversion, this accepts any depth and any number.
+    let is_json = || serde_json::from_str::<IgnoredAny>(json).is_ok();
+    match convert(json, MAX_VALUE_BYTES) {
+        Ok(value) => Ok(value),
+        Err(refusal) if is_json() => Err(refusal.into()),
+        Err(Refusal::NotJson(error)) if starts_like_json(json) => Err(Error::encode(format!(
             "it looks like JSON, but is invalid ({error}); fix it, or to store this text, write it \
              as a JSON string, or use --raw if the command has that option"
         ))),
-        _ if parse_typed(json) == json => Value::encode(text),
-        _ => value_from_json(json),
+        Err(refusal) if starts_like_json(json) => Err(refusal.into()),
+        Err(_) => Value::encode(text),
     }
+}
+
+/// Why text can't be stored as JSON.
+enum Refusal {
+    NotJson(serde_json::Error),
+    Other(Error),
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Error {
+        match refusal {
+            Refusal::NotJson(error) => Error::encode(format!("it is not JSON: {error}")),
+            Refusal::Other(error) => error,
+        }
+    }
+}
+
+fn convert(text: &str, limit: usize) -> Result<Value, Refusal> {
+    let changed = |problem| Refusal::Other(Error::encode(problem));
+    // Bytes are a third longer until their Base64 has been decoded.
+    let max_bytes = ALWAYS_CONVERTED_BYTES.max(limit + limit / 2);
+    let mut json = Transcoded::with_limit(max_bytes);
+    match transcode(serde_json::Deserializer::from_str(text), &mut json) {
+        Ok(()) => {}
+        Err(_) if json.is_too_large() => {
+            return Err(Refusal::Other(value_too_large(text.len().max(max_bytes), limit)));
+        }
+        Err(_) if has_lone_surrogate(text.as_bytes()) => return Err(changed(LONE_SURROGATE)),
+        Err(error) => return Err(Refusal::NotJson(error)),
+    }
+    check_exact(text).map_err(changed)?;
+    value_of_json(json).map_err(Refusal::Other)
 }
 
 /// Tells an object or a list from other text in brackets, such as `[::1]:80`, an INI file or

@@ -20,4 +20,6 @@ pub use filter::Filter;
 #[doc(inline)]
 pub use grapevine_cluster::support::whole_milliseconds;
 pub use joining::Read;
-pub use json::{all_stats, entry_from_text, unix_milliseconds, value_from_json, value_from_text};
+pub use json::{
+    all_stats, entry_from_text, unix_milliseconds, value_for, value_from_json, value_from_text,
+};

@@ -7,9 +7,8 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use grapevine_cluster::Error;
 use grapevine_cluster::support::{
-    INTEGER_TOO_LARGE, Json, JsonSeed, TOO_PRECISE, fits_float, hide_value,
+    INTEGER_TOO_LARGE, TOO_PRECISE, Transcoded, fits_float, hide_value,
 };
 use serde::de::DeserializeSeed;
 use serde::{Deserialize, Serialize};
@@ -63,23 +62,20 @@ pub(crate) fn parse_unchanged(text: &str) -> Result<serde_json::Value, Refusal> 
     Ok(json)
 }
 
-/// Encodes JSON as a value, unless that would change it.
-#[doc(hidden)]
-pub fn parse_value(text: &str) -> Result<grapevine_cluster::Value, Error> {
-    if has_lone_surrogate(text.as_bytes()) {
-        return Err(Error::encode(LONE_SURROGATE));
-    }
-    let json =
-        read(text.as_bytes()).map_err(|error| Error::encode(format!("it is not JSON: {error}")))?;
-    check_exact(text).map_err(Error::encode)?;
-    grapevine_cluster::Value::encode(&json)
+fn read(text: &[u8]) -> serde_json::Result<Transcoded> {
+    let mut json = Transcoded::with_limit(usize::MAX);
+    transcode(serde_json::Deserializer::from_slice(text), &mut json)?;
+    Ok(json)
 }
 
-fn read(text: &[u8]) -> serde_json::Result<Json> {
-    let mut reader = serde_json::Deserializer::from_slice(text);
-    let json = JsonSeed::default().deserialize(&mut reader)?;
-    reader.end()?;
-    Ok(json)
+/// Converts all of a reader's JSON to MessagePack.
+#[doc(hidden)]
+pub fn transcode<'de>(
+    mut reader: serde_json::Deserializer<impl serde_json::de::Read<'de>>,
+    out: &mut Transcoded,
+) -> serde_json::Result<()> {
+    out.seed().deserialize(&mut reader)?;
+    reader.end()
 }
 
 /// Checks that parsing this valid JSON neither rounds a number nor drops a repeated key.
@@ -186,7 +182,8 @@ pub fn parse_typed(text: &str) -> serde_json::Value {
 
 fn prints_as(json: &serde_json::Value, text: &str) -> bool {
     let has_exponent = json.is_number() && text.contains('e');
-    !has_exponent && parse_value(text).is_ok_and(|value| value.to_string() == text)
+    let value = serde_json::from_str::<grapevine_cluster::Value>(text);
+    !has_exponent && value.is_ok_and(|value| value.to_string() == text)
 }
 
 /// Parses a `T` that may borrow from `text`, after replacing lone surrogates with U+FFFD in place.

@@ -1,16 +1,16 @@
 //! Decodes values whose map keys have changed between integers and strings.
 //!
 //! Other languages see integer keys as strings, and write them back that way. `rmp_serde` can't
-//! convert them, so such a value is decoded from its [`Json`] instead.
+//! convert them, so such a value is decoded from its [`Items`] instead.
 
 use serde::de::value::{Error, MapAccessDeserializer, MapDeserializer, SeqDeserializer};
 use serde::de::{Error as _, IntoDeserializer, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 
-use crate::value::Json;
+use super::items::{Item, Items};
 
 /// A map key, which is an integer if the type asks for one, and a string otherwise.
-struct MapKey<'a>(&'a Json);
+struct MapKey<'a>(Items<'a>);
 
 /// Implements what values and keys have in common.
 macro_rules! look_through_newtypes {
@@ -33,30 +33,32 @@ macro_rules! parse_integers {
     )*};
 }
 
-impl<'de> Deserializer<'de> for &Json {
+impl<'de> Deserializer<'de> for Items<'_> {
     type Error = Error;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self {
-            Json::Null => visitor.visit_unit(),
-            Json::Bool(value) => visitor.visit_bool(*value),
-            Json::Signed(value) => visitor.visit_i64(*value),
-            Json::Unsigned(value) => visitor.visit_u64(*value),
-            Json::Single(value) => visitor.visit_f32(*value),
-            Json::Double(value) => visitor.visit_f64(*value),
-            Json::Text(text) => visitor.visit_str(text),
-            Json::Bytes(bytes) => visitor.visit_bytes(bytes),
-            Json::List(items) => SeqDeserializer::new(items.iter()).deserialize_any(visitor),
-            Json::Map(pairs) => MapDeserializer::new(entries(pairs)).deserialize_any(visitor),
+    fn deserialize_any<V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value, Error> {
+        match self.read() {
+            Item::Null => visitor.visit_unit(),
+            Item::Bool(value) => visitor.visit_bool(value),
+            Item::Signed(value) => visitor.visit_i64(value),
+            Item::Unsigned(value) => visitor.visit_u64(value),
+            Item::Single(value) => visitor.visit_f32(value),
+            Item::Double(value) => visitor.visit_f64(value),
+            Item::Text(text) => visitor.visit_str(text),
+            Item::Bytes(bytes) => visitor.visit_bytes(bytes),
+            Item::List(len) => {
+                SeqDeserializer::new((0..len).map(|_| self.pass())).deserialize_any(visitor)
+            }
+            Item::Map(len) => MapDeserializer::new(entries(self, len)).deserialize_any(visitor),
         }
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        if let Json::Null = self { visitor.visit_none() } else { visitor.visit_some(self) }
+        if let Item::Null = self.peek() { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let Json::Bytes(bytes) = self else { return self.deserialize_any(visitor) };
+        let Item::Bytes(bytes) = self.peek() else { return self.deserialize_any(visitor) };
         SeqDeserializer::new(bytes.iter().copied()).deserialize_any(visitor)
     }
 
@@ -65,9 +67,9 @@ impl<'de> Deserializer<'de> for &Json {
         _name: &'static str,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        match self {
+        match self.peek() {
             // This is how `rmp_serde` writes it.
-            Json::List(items) if items.is_empty() => visitor.visit_unit(),
+            Item::List(0) => visitor.visit_unit(),
             _ => self.deserialize_any(visitor),
         }
     }
@@ -78,10 +80,12 @@ impl<'de> Deserializer<'de> for &Json {
         _variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        match self {
-            Json::Text(variant) => visitor.visit_enum(variant.as_str().into_deserializer()),
-            Json::Map(pairs) if pairs.len() == 1 => {
-                visitor.visit_enum(MapAccessDeserializer::new(MapDeserializer::new(entries(pairs))))
+        let mut inside = self;
+        match inside.read() {
+            Item::Text(variant) => visitor.visit_enum(variant.into_deserializer()),
+            Item::Map(1) => {
+                let variant = MapDeserializer::new(entries(inside, 1));
+                visitor.visit_enum(MapAccessDeserializer::new(variant))
             }
             _ => self.deserialize_any(visitor),
         }
@@ -96,8 +100,8 @@ impl<'de> Deserializer<'de> for &Json {
 
 impl MapKey<'_> {
     /// Refuses `07` and `+7`, which could otherwise replace the entry for `7`.
-    fn integer<T: std::str::FromStr + ToString>(&self) -> Result<T, Error> {
-        let text = self.0.as_key();
+    fn integer<T: std::str::FromStr + ToString>(mut self) -> Result<T, Error> {
+        let text = self.0.read_key();
         let integer = text.parse().ok().filter(|integer: &T| integer.to_string() == text);
         integer.ok_or_else(|| Error::custom("a key is not an integer"))
     }
@@ -106,8 +110,8 @@ impl MapKey<'_> {
 impl<'de> Deserializer<'de> for MapKey<'_> {
     type Error = Error;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_str(&self.0.as_key())
+    fn deserialize_any<V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_str(&self.0.read_key())
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -132,7 +136,7 @@ impl<'de> Deserializer<'de> for MapKey<'_> {
     }
 }
 
-impl IntoDeserializer<'_> for &Json {
+impl IntoDeserializer<'_> for Items<'_> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -148,8 +152,8 @@ impl IntoDeserializer<'_> for MapKey<'_> {
     }
 }
 
-fn entries(pairs: &[(Json, Json)]) -> impl Iterator<Item = (MapKey<'_>, &Json)> {
-    pairs.iter().map(|(key, value)| (MapKey(key), value))
+fn entries(mut pairs: Items<'_>, len: u32) -> impl Iterator<Item = (MapKey<'_>, Items<'_>)> {
+    (0..len).map(move |_| (MapKey(pairs.pass()), pairs.pass()))
 }
 
 #[cfg(test)]

@@ -1,21 +1,29 @@
 //! Values: serde data, encoded as MessagePack.
 
+// Conversions between MessagePack and other formats.
+mod items;
+mod print;
+mod serialize;
+mod transcode;
+// Other ways to read a value.
+mod compare;
+mod json_keys;
+
 use std::any::type_name;
 use std::borrow::Cow;
-use std::fmt::{self, Write};
+use std::fmt;
 use std::sync::Arc;
 
-use base64ct::{Base64, Encoding};
-use serde::de::{self, DeserializeOwned, DeserializeSeed, MapAccess, SeqAccess, Visitor};
+use serde::de::{self, DeserializeOwned, DeserializeSeed};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 
 use crate::error::Error;
 pub use crate::key::Key;
-use crate::msgpack::{self, Write as _};
-use crate::portable::{
-    BYTES_KEY, ExactNumbers, TOO_PRECISE, check_structure, fits_float, is_bytes, is_json_number,
-    is_messagepack, tagged_bytes,
-};
+use crate::msgpack::{self, Problem, Write as _};
+use crate::portable::{ExactNumbers, check_structure, is_bytes, is_messagepack};
+
+pub use items::{Item, Items};
+pub use transcode::Transcoded;
 
 /// The prefix of the keys that this library sets, for example to publish a service's actions.
 /// Applications cannot set or delete them, and see them only if they [ask](is_listed) for them.
@@ -102,10 +110,8 @@ impl Value {
         let binary = text.map(|text| Value::binary(text.as_bytes()));
         let bytes = binary.as_ref().unwrap_or(self).as_msgpack();
         let decoded = msgpack::read_all(bytes);
-        let decoded = decoded.or_else(|problem| {
-            let json = msgpack::read_all_seed(&self.0, JsonSeed::default())?;
-            T::deserialize(&json).map_err(|_| problem)
-        });
+        let decoded = decoded
+            .or_else(|problem| T::deserialize(Items::new(&self.readable()?)).map_err(|_| problem));
         decoded.map_err(|problem| Error::Decode {
             key: None,
             requested: type_name::<T>(),
@@ -132,14 +138,13 @@ impl Value {
         reader.is_empty().then_some(text)
     }
 
-    /// Returns whether two values are equivalent, however they were encoded. Languages differ in
-    /// how they order the fields of a map, and in whether they tell `1` from `1.0`.
+    /// Returns whether two values are equivalent, however they were encoded.
     pub(crate) fn means_the_same_as(&self, other: &Value) -> bool {
-        let read = |value: &Value| msgpack::read_all_seed(&value.0, JsonSeed::default()).ok();
         if self == other {
             return true;
         }
-        read(self).zip(read(other)).is_some_and(|(one, other)| one.means_the_same_as(&other))
+        let (Ok(ours), Ok(theirs)) = (self.readable(), other.readable()) else { return false };
+        compare::mean_the_same(Items::new(&ours), Items::new(&theirs))
     }
 
     fn binary(content: &[u8]) -> Value {
@@ -148,12 +153,37 @@ impl Value {
         Value(bytes.into())
     }
 
-    fn to_json(&self) -> Json {
-        let json = msgpack::read_all_seed(&self.0, JsonSeed::default());
-        json.unwrap_or_else(|_| {
-            Json::Text(format!("<{} bytes that cannot be decoded>", self.0.len()))
-        })
+    /// Returns the encoding in a form that [`Items`] can read. Only a value that was never checked
+    /// has to be converted, for example because it has an extension type, or a list as a key.
+    fn readable(&self) -> Result<Cow<'_, [u8]>, Problem> {
+        let mut reader = msgpack::Reader::new(&self.0);
+        if check_structure(&mut reader, 0).is_ok() && reader.is_empty() {
+            return Ok(Cow::Borrowed(&self.0));
+        }
+        let mut converted = Transcoded::with_limit(usize::MAX);
+        msgpack::read_all_seed(&self.0, converted.seed())?;
+        Ok(Cow::Owned(converted.bytes))
     }
+}
+
+/// Lets `read` walk through a value as other languages see it. A value that isn't valid MessagePack
+/// reads as a string that says so.
+pub fn read_items<R>(value: &Value, read: impl FnOnce(Items<'_>) -> R) -> R {
+    let bytes = value.readable().unwrap_or_else(|_| {
+        let mut bytes = Vec::new();
+        bytes.put_str(&format!("<{} bytes that cannot be decoded>", value.0.len()));
+        bytes.into()
+    });
+    read(Items::new(&bytes))
+}
+
+/// Turns converted JSON into a value.
+///
+/// # Errors
+/// Returns [`Error::Encode`] if it is nested too deeply.
+pub fn value_of_json(json: Transcoded) -> Result<Value, Error> {
+    check_structure(&mut msgpack::Reader::new(&json.bytes), 0).map_err(Error::encode)?;
+    Ok(Value(json.bytes.into()))
 }
 
 /// Anything you can store under a key: a number, a `bool`, a `String`, a reference to any type that
@@ -194,7 +224,7 @@ impl IntoValue for Value {
 
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&self.to_json().to_string())
+        f.pad(&read_items(self, print::to_json))
     }
 }
 
@@ -210,237 +240,15 @@ impl Serialize for Value {
             // What the JSON data model can't hold would be altered on the way.
             check_structure(&mut msgpack::Reader::new(&self.0), 0).map_err(ser::Error::custom)?;
         }
-        self.to_json().serialize(serializer)
+        read_items(self, |items| serialize::serialize(items, serializer))
     }
 }
 
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Value, D::Error> {
-        let json = JsonSeed::default().deserialize(deserializer)?;
-        Value::encode(&json).map_err(de::Error::custom)
-    }
-}
-
-/// Arbitrary data in the JSON data model, plus bytes. Unlike `serde_json::Value`, it never parses a
-/// string again because of its key.
-#[derive(Serialize)]
-#[serde(untagged)]
-#[allow(missing_docs, reason = "the variants are the types of JSON")]
-pub enum Json {
-    Null,
-    Bool(bool),
-    Signed(i64),
-    Unsigned(u64),
-    /// Only widened in text if it has no fraction.
-    Single(#[serde(serialize_with = "as_single")] f32),
-    Double(f64),
-    Text(String),
-    Bytes(#[serde(serialize_with = "as_bytes")] Vec<u8>),
-    List(Vec<Json>),
-    /// The keys are strings or integers.
-    Map(#[serde(serialize_with = "as_map")] Vec<(Json, Json)>),
-}
-
-impl Json {
-    /// The string that stands for this map key in JSON.
-    pub(crate) fn as_key(&self) -> Cow<'_, str> {
-        match self {
-            Json::Text(text) => text.into(),
-            other => other.to_string().into(),
-        }
-    }
-
-    fn means_the_same_as(&self, other: &Json) -> bool {
-        match (self, other) {
-            (Json::List(ours), Json::List(theirs)) => {
-                ours.len() == theirs.len()
-                    && ours.iter().zip(theirs).all(|(one, other)| one.means_the_same_as(other))
-            }
-            (Json::Map(ours), Json::Map(theirs)) => {
-                let is_in_theirs = |(key, value): &(Json, Json)| {
-                    let found = theirs.iter().find(|(other, _)| other.as_key() == key.as_key());
-                    found.is_some_and(|(_, other)| value.means_the_same_as(other))
-                };
-                ours.len() == theirs.len() && ours.iter().all(is_in_theirs)
-            }
-            (Json::List(_) | Json::Map(_), _) | (_, Json::List(_) | Json::Map(_)) => false,
-            _ => {
-                self.to_string().trim_end_matches(".0") == other.to_string().trim_end_matches(".0")
-            }
-        }
-    }
-}
-
-/// Text is read back with double precision, so the shortest digits of a large `f32` would be another
-/// integer. A fraction keeps them, because 0.7 would otherwise print as 0.699999988079071.
-fn widen_if_whole(number: f32) -> Option<f64> {
-    (number.fract() == 0.0).then_some(f64::from(number))
-}
-
-fn as_single<S: Serializer>(number: &f32, serializer: S) -> Result<S::Ok, S::Error> {
-    match widen_if_whole(*number) {
-        Some(wide) if !is_messagepack::<S>() => serializer.serialize_f64(wide),
-        _ => serializer.serialize_f32(*number),
-    }
-}
-
-fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-    if is_messagepack::<S>() {
-        return serializer.serialize_bytes(bytes);
-    }
-    serializer.collect_map([(BYTES_KEY, Base64::encode_string(bytes))])
-}
-
-fn as_map<S: Serializer>(pairs: &[(Json, Json)], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_map(pairs.iter().map(|(key, value)| (key, value)))
-}
-
-impl fmt::Display for Json {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Json::Bool(value) => write!(f, "{value}"),
-            Json::Signed(value) => write!(f, "{value}"),
-            Json::Unsigned(value) => write!(f, "{value}"),
-            Json::Single(value) if widen_if_whole(*value).is_some() => {
-                write!(f, "{:?}", f64::from(*value))
-            }
-            // People write small numbers without an exponent, and expect to see them that way.
-            Json::Single(value) if (1e-15..1.0).contains(&value.abs()) => write!(f, "{value}"),
-            Json::Double(value) if (1e-15..1.0).contains(&value.abs()) => write!(f, "{value}"),
-            Json::Single(value) if value.is_finite() => write!(f, "{value:?}"),
-            Json::Double(value) if value.is_finite() => write!(f, "{value:?}"),
-            Json::Null | Json::Single(_) | Json::Double(_) => f.write_str("null"),
-            Json::Text(text) => write_quoted(f, text),
-            Json::Bytes(bytes) => {
-                write!(f, r#"{{"{BYTES_KEY}":"{}"}}"#, Base64::encode_string(bytes))
-            }
-            Json::List(items) => {
-                f.write_char('[')?;
-                for (index, item) in items.iter().enumerate() {
-                    if index > 0 {
-                        f.write_char(',')?;
-                    }
-                    write!(f, "{item}")?;
-                }
-                f.write_char(']')
-            }
-            Json::Map(pairs) => {
-                f.write_char('{')?;
-                for (index, (key, value)) in pairs.iter().enumerate() {
-                    if index > 0 {
-                        f.write_char(',')?;
-                    }
-                    write_quoted(f, &key.as_key())?;
-                    write!(f, ":{value}")?;
-                }
-                f.write_char('}')
-            }
-        }
-    }
-}
-
-fn write_quoted(f: &mut fmt::Formatter<'_>, text: &str) -> fmt::Result {
-    f.write_char('"')?;
-    for c in text.chars() {
-        match c {
-            '"' | '\\' | '\n' | '\r' | '\t' => write!(f, "{}", c.escape_default())?,
-            c if c.is_control() => write!(f, "\\u{:04x}", u32::from(c))?,
-            c => f.write_char(c)?,
-        }
-    }
-    f.write_char('"')
-}
-
-/// Reads any data as [`Json`].
-#[derive(Clone, Copy, Default)]
-pub struct JsonSeed {
-    /// How many map keys this value is nested inside.
-    keys: usize,
-}
-
-/// A list or map used as a key becomes a JSON string, and a compound key nested inside it becomes
-/// `…`. Otherwise each level would double the backslashes, and 90 bytes could print as 2³¹ of them.
-const MAX_KEYS: usize = 1;
-
-impl<'de> DeserializeSeed<'de> for JsonSeed {
-    type Value = Json;
-
-    fn deserialize<D: Deserializer<'de>>(self, decoder: D) -> Result<Json, D::Error> {
-        decoder.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for JsonSeed {
-    type Value = Json;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("any value")
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<Json, E> {
-        Ok(Json::Bool(value))
-    }
-
-    fn visit_i64<E>(self, value: i64) -> Result<Json, E> {
-        Ok(Json::Signed(value))
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<Json, E> {
-        Ok(Json::Unsigned(value))
-    }
-
-    fn visit_f32<E>(self, value: f32) -> Result<Json, E> {
-        Ok(Json::Single(value))
-    }
-
-    fn visit_f64<E>(self, value: f64) -> Result<Json, E> {
-        Ok(Json::Double(value))
-    }
-
-    fn visit_str<E>(self, value: &str) -> Result<Json, E> {
-        Ok(Json::Text(value.to_owned()))
-    }
-
-    fn visit_bytes<E>(self, value: &[u8]) -> Result<Json, E> {
-        Ok(Json::Bytes(value.to_vec()))
-    }
-
-    fn visit_unit<E>(self) -> Result<Json, E> {
-        Ok(Json::Null)
-    }
-
-    fn visit_newtype_struct<D: Deserializer<'de>>(self, decoder: D) -> Result<Json, D::Error> {
-        // MessagePack's extension types arrive here, as (type, bytes).
-        decoder.deserialize_any(self)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Json, A::Error> {
-        let mut list = Vec::new();
-        while let Some(item) = items.next_element_seed(self)? {
-            list.push(item);
-        }
-        Ok(if self.keys > MAX_KEYS { Json::Text("…".to_owned()) } else { Json::List(list) })
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut items: A) -> Result<Json, A::Error> {
-        let mut pairs = Vec::new();
-        while let Some(key) = items.next_key_seed(JsonSeed { keys: self.keys + 1 })? {
-            let key = match key {
-                Json::Text(_) | Json::Signed(_) | Json::Unsigned(_) => key,
-                other => Json::Text(other.to_string()),
-            };
-            pairs.push((key, items.next_value_seed(self)?));
-        }
-        if let [(Json::Text(key), Json::Text(text))] = &pairs[..] {
-            if let Some(bytes) = tagged_bytes(key, text) {
-                return Ok(Json::Bytes(bytes));
-            }
-            if is_json_number::<A>(key) {
-                let float = text.parse().ok().filter(|_| fits_float(text));
-                return float.map(Json::Double).ok_or_else(|| de::Error::custom(TOO_PRECISE));
-            }
-        }
-        Ok(if self.keys > MAX_KEYS { Json::Text("…".to_owned()) } else { Json::Map(pairs) })
+        let mut converted = Transcoded::with_limit(usize::MAX);
+        converted.seed().deserialize(deserializer)?;
+        Value::encode(&converted).map_err(de::Error::custom)
     }
 }
 
