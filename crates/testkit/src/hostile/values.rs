@@ -27,6 +27,8 @@ pub fn check(bytes: &[u8]) {
     let any = value.decode::<serde::de::IgnoredAny>();
     let json: serde_json::Value =
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{text} is no JSON: {error}"));
+    let serialized = serde_json::to_string(&value);
+    assert!(serialized.is_ok(), "{text} was printed, but serializing returns {serialized:?}");
     if text.ends_with("that cannot be decoded>\"") {
         return;
     }
