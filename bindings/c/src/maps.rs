@@ -7,7 +7,7 @@ use grapevine_cluster::{
     Entry, Member, MemberFilter, MemberState, Name, Node, PeerAddr, SetOptions, SharedEntry,
     Update, Value,
 };
-use grapevine_embed::{Read, unix_milliseconds, value_from_json, whole_milliseconds};
+use grapevine_embed::{Read, unix_milliseconds, value_for, whole_milliseconds};
 
 use crate::boundary::{Problem, duration, optional, run, text};
 use crate::filter::{gv_filter, read_filter};
@@ -79,7 +79,17 @@ pub unsafe extern "C" fn gv_set_json(
     ttl: u64,
 ) -> c_int {
     // SAFETY: the caller follows the contract in grapevine.h.
-    run(|| unsafe { set(node, key, value_from_json(&text("json", json)?)?, ttl) })
+    run(|| unsafe { set(node, key, json_value(node, json)?, ttl) })
+}
+
+/// Converts the JSON of a value that `node` will store.
+///
+/// # Safety
+/// `json` is NULL, or a NUL-terminated string.
+pub(crate) unsafe fn json_value(node: *mut gv_node, json: *const c_char) -> Result<Value, Problem> {
+    // SAFETY: see above.
+    let json = unsafe { text("json", json) }?;
+    Ok(value_for(borrow(node)?.node(), &json)?)
 }
 
 unsafe fn set(
@@ -110,7 +120,7 @@ pub unsafe extern "C" fn gv_update(node: *mut gv_node, changes: *const *const c_
         {
             list.push((
                 key,
-                item(2 * list.len() + 1)?.as_deref().map(value_from_json).transpose()?,
+                item(2 * list.len() + 1)?.map(|json| value_for(node.node(), &json)).transpose()?,
             ));
         }
         node.node().update(Update::from_iter(list))?;

@@ -1,40 +1,45 @@
 //! Results. A list and its strings share one allocation, so a single call frees them.
 
+use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::ffi::{c_char, c_void};
+use std::ptr::null;
 
 use grapevine_cluster::Value;
 
 use crate::boundary::Problem;
 use crate::nul;
 
-/// Copies strings into the block after the items. While the size of the block is measured, `next`
-/// is NULL and nothing is written.
+/// The strings of a result. Items are converted twice: first to collect their strings, and then,
+/// once the strings are in their block, to point to them.
+#[derive(Default)]
 pub(crate) struct Texts {
-    next: *mut u8,
-    bytes: usize,
+    collected: Vec<u8>,
+    /// Where the strings start that have yet to be pointed to.
+    starts: VecDeque<usize>,
+    /// The final place of `collected`.
+    block: Option<*const u8>,
 }
 
 impl Texts {
     pub(crate) fn put(&mut self, text: &str) -> *const c_char {
-        let text = nul::encode(text);
-        let start = self.next;
-        self.bytes += text.len() + 1;
-        if !start.is_null() {
-            // SAFETY: the block has room for all texts that were measured, and the same ones follow
-            // in the same order.
-            unsafe {
-                start.copy_from_nonoverlapping(text.as_ptr(), text.len());
-                start.add(text.len()).write(0);
-                self.next = start.add(text.len() + 1);
-            }
-        }
-        start.cast()
+        self.put_with(|| text.into())
     }
 
     /// The text of a value, and the value as JSON.
     pub(crate) fn put_value(&mut self, value: &Value) -> [*const c_char; 2] {
-        let json = value.to_string();
-        [self.put(value.as_str().unwrap_or(&json)), self.put(&json)]
+        let json = self.put_with(|| value.to_string().into());
+        [value.as_str().map_or(json, |text| self.put(text)), json]
+    }
+
+    fn put_with<'a>(&mut self, text: impl FnOnce() -> Cow<'a, str>) -> *const c_char {
+        if let Some(block) = self.block {
+            return self.starts.pop_front().map_or(null(), |at| block.wrapping_add(at).cast());
+        }
+        self.starts.push_back(self.collected.len());
+        self.collected.extend_from_slice(&nul::encode(&text()));
+        self.collected.push(0);
+        null()
     }
 }
 
@@ -70,7 +75,7 @@ fn allocate<H, I, T: Copy>(
     items: &[I],
     convert: impl Fn(&I, &mut Texts) -> T,
 ) -> Result<(*mut H, *mut T), Problem> {
-    let mut texts = Texts { next: std::ptr::null_mut(), bytes: 0 };
+    let mut texts = Texts::default();
     for item in items {
         convert(item, &mut texts);
     }
@@ -79,12 +84,14 @@ fn allocate<H, I, T: Copy>(
     // SAFETY: `calloc` returns NULL, or a block of this size that is aligned for every C type and
     // filled with zeros. The items fit in front of the strings.
     unsafe {
-        let block = libc::calloc(1, texts_start + texts.bytes).cast::<u8>();
+        let block = libc::calloc(1, texts_start + texts.collected.len()).cast::<u8>();
         if block.is_null() {
             return Err(Problem::new("memory", "there is not enough memory for the result"));
         }
         let first = block.add(items_start).cast::<T>();
-        let mut texts = Texts { next: block.add(texts_start), bytes: 0 };
+        let strings = block.add(texts_start);
+        strings.copy_from_nonoverlapping(texts.collected.as_ptr(), texts.collected.len());
+        texts.block = Some(strings);
         for (n, item) in items.iter().enumerate() {
             first.add(n).write(convert(item, &mut texts));
         }

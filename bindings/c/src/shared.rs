@@ -4,12 +4,11 @@ use std::ffi::{c_char, c_int};
 use std::time::{Duration, Instant};
 
 use grapevine_cluster::{SharedEntry, SharedKeys, SharedWrite, Value};
-use grapevine_embed::value_from_json;
 
 use crate::blocking::block;
 use crate::boundary::{Problem, duration, run, text};
 use crate::handles::{borrow, give};
-use crate::maps::{gv_entry, set_options, shared_entry_of};
+use crate::maps::{gv_entry, json_value, set_options, shared_entry_of};
 use crate::node::{JOIN_TIMEOUT, gv_node};
 use crate::results::{list, one, value_text};
 use crate::watch::{Changes, gv_changes};
@@ -43,7 +42,7 @@ pub unsafe extern "C" fn gv_shared_set_json(
         // SAFETY: the caller follows the contract in grapevine.h.
         let key = unsafe { text("key", key) }?;
         // SAFETY: the caller follows the contract in grapevine.h.
-        let value = value_from_json(&unsafe { text("json", json) }?)?;
+        let value = unsafe { json_value(node, json) }?;
         Ok(shared.set_with(&key, value, set_options(ttl))?)
     })
 }

@@ -4,11 +4,11 @@ use std::ffi::{c_char, c_int};
 use std::ptr::{null, null_mut};
 
 use grapevine_cluster::{Delivery, Pollable, Subscription, Value};
-use grapevine_embed::value_from_json;
 
 use crate::blocking::block;
 use crate::boundary::{Problem, duration, poll, received, run, text, wait};
 use crate::handles::{Handle, borrow, free, give};
+use crate::maps::json_value;
 use crate::node::gv_node;
 use crate::results::{Texts, one};
 use crate::system::{descriptor, gv_fd};
@@ -47,9 +47,7 @@ pub unsafe extern "C" fn gv_publish_json(
     timeout: c_int,
 ) -> c_int {
     // SAFETY: the caller follows the contract in grapevine.h.
-    run(|| unsafe {
-        publish(node, &text("topic", topic)?, value_from_json(&text("json", json)?)?, timeout)
-    })
+    run(|| unsafe { publish(node, &text("topic", topic)?, json_value(node, json)?, timeout) })
 }
 
 #[unsafe(no_mangle)]
