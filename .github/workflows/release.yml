@@ -205,7 +205,7 @@ jobs:
       # The `try` job has verified the crates, and build scripts shouldn't see the token.
       - run: >-
           cargo publish --locked --allow-dirty --no-verify
-          --package=grapevine-{cluster,service,embed,cli}
+          --package=grapevine-{cipher,cluster,service,embed,cli}
         env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
 

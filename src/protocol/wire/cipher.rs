@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use chacha20poly1305::XChaCha20Poly1305;
-use chacha20poly1305::aead::{AeadInOut, KeyInit};
+use grapevine_cipher::Cipher;
 
 use crate::keyring::secret::overwrite_the_stack;
 use crate::keyring::{Encryption, KeyId, Keyring};
@@ -22,7 +21,7 @@ pub(super) struct Keys {
 
 struct Key {
     id: KeyId,
-    cipher: XChaCha20Poly1305,
+    cipher: Cipher,
     /// The data authenticated with every datagram: its head, and the cluster name, which isn't
     /// sent.
     associated: Vec<u8>,
@@ -32,7 +31,7 @@ impl Keys {
     pub(super) fn new(keyring: &Keyring, cluster: &str) -> Keys {
         let keys = keyring.keys().map(|key| {
             let head = [&MAGIC[..], &[PROTOCOL_VERSION, key.id().on_the_wire()]].concat();
-            let cipher = XChaCha20Poly1305::new(key.for_datagrams().into());
+            let cipher = Cipher::new(key.for_datagrams());
             let associated = [&head, cluster.as_bytes()].concat();
             Arc::new(Key { id: key.id(), cipher, associated })
         });
@@ -64,11 +63,10 @@ impl Keys {
         out.extend_from_slice(nonce);
         let start = out.len();
         out.extend_from_slice(body);
-        let sealed = (&mut out[start..]).into();
-        match key.cipher.encrypt_inout_detached(nonce.into(), &key.associated, sealed) {
-            Ok(tag) => out.extend_from_slice(&tag),
+        match key.cipher.seal(nonce, &key.associated, &mut out[start..]) {
+            Some(tag) => out.extend_from_slice(&tag),
             // This only fails for a body of 256 GiB or more. Even then, never send the plaintext.
-            Err(_) => out.truncate(start),
+            None => out.truncate(start),
         }
     }
 
@@ -91,13 +89,7 @@ impl Keys {
             refusal = Refusal::AuthenticationFailed;
             buffer.clear();
             buffer.extend_from_slice(body);
-            let opened = key.cipher.decrypt_inout_detached(
-                nonce.into(),
-                &key.associated,
-                buffer.as_mut_slice().into(),
-                tag.into(),
-            );
-            if opened.is_ok() {
+            if key.cipher.open(nonce, &key.associated, buffer, tag) {
                 return Ok((buffer, index));
             }
         }
