@@ -52,18 +52,43 @@ pub(crate) fn is_json_number<'de, A: MapAccess<'de>>(key: &str) -> bool {
 /// with as many digits, as C's `%.17g` does.
 pub fn fits_float(number: &str) -> bool {
     let float = number.parse().unwrap_or(f64::INFINITY);
-    let digits = significant_digits(number);
-    if !float.is_finite() || digits.len() > MAX_FLOAT_DIGITS {
-        return false;
+    let digits = significant_digits(number.as_bytes());
+    let count = digits.len() - digits.iter().filter(|byte| **byte == b'.').count();
+    if float.is_normal() && count <= f64::DIGITS as usize {
+        return true;
     }
-    let decimals = digits.len().saturating_sub(1);
-    digits == significant_digits(&format!("{float:e}"))
-        || digits == significant_digits(&format!("{float:.decimals$e}"))
+    let decimals = count.saturating_sub(1);
+    float.is_finite()
+        && count <= MAX_FLOAT_DIGITS
+        && (has_digits(format_args!("{float:e}"), digits)
+            || has_digits(format_args!("{float:.decimals$e}"), digits))
 }
 
-fn significant_digits(number: &str) -> String {
-    let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
-    mantissa.trim_matches(['-', '0', '.']).replace('.', "")
+fn has_digits(number: std::fmt::Arguments<'_>, digits: &[u8]) -> bool {
+    let mut buffer = [0; MAX_FLOAT_DIGITS + "-.e-308".len()];
+    let mut text = std::io::Cursor::new(&mut buffer[..]);
+    let is_written = std::io::Write::write_fmt(&mut text, number).is_ok();
+    let is_digit = |byte: &&u8| **byte != b'.';
+    let printed = significant_digits(text.get_ref());
+    is_written && printed.iter().filter(is_digit).eq(digits.iter().filter(is_digit))
+}
+
+/// Returns the part from the first to the last digit that isn't zero, which may include the point.
+fn significant_digits(number: &[u8]) -> &[u8] {
+    let mut start = 0;
+    let mut end = 0;
+    for (at, byte) in number.iter().enumerate() {
+        match byte {
+            b'e' | b'E' => break,
+            b'1'..=b'9' if end == 0 => {
+                start = at;
+                end = at + 1;
+            }
+            b'1'..=b'9' => end = at + 1,
+            _ => {}
+        }
+    }
+    &number[start..end]
 }
 
 /// Whether `T` is one of the standard types for bytes, which serde treats as lists of numbers.

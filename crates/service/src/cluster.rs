@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use grapevine_cluster::{
     Error, Event, EventFilter, EventKind, Extension, Node, PeerAddr, Subscription, TryRecvError,
-    Value,
 };
 
-use crate::actions::Action;
+use crate::actions::Presence;
 use crate::actions::absence::Ending;
-use crate::client::advertisement::{Advertisement, EXTENSION, KEY, PATTERNS};
+use crate::client::advertisement::{EXTENSION, KEY, PATTERNS};
+use crate::client::listing::{Listing, State, Status};
 use crate::config::{ServiceConfig, config};
 use crate::pattern::Pattern;
 use crate::retirement;
@@ -21,78 +21,85 @@ use crate::work::Phase;
 /// How long after the join an application has to add its actions, before its pins are checked.
 const STARTUP_TIME: Duration = Duration::from_secs(5);
 
-/// Publishes the patterns that other nodes can call now.
-pub(super) fn publish(runtime: &Runtime) -> Result<(), Error> {
+/// Publishes the patterns that other nodes can call now. `changed` is the only action that has
+/// changed, or `None` if any may have.
+pub(super) fn publish(runtime: &Runtime, changed: Option<&Pattern>) -> Result<(), Error> {
     let Some(addr) = runtime.advertised() else { return Ok(()) };
     if runtime.work.phase() > Phase::Running {
         runtime.withdraw();
         return Ok(());
     }
-    // An action only moves from served to vacant to absent without the `publishing` lock, so in
-    // this order, none is missed.
-    let offered = runtime.offered();
-    if offered.len() > PATTERNS {
+    let (listing, changed) = runtime.listing.lock().take().zip(changed).unzip();
+    let mut listing = listing.unwrap_or_default();
+    let mut reviewed = match changed {
+        Some(pattern) => vec![pattern.clone()],
+        None => runtime.actions.patterns_where(|_| true),
+    };
+    // A pin stands for the action that it would call.
+    let is_affected = |pin: &&Pattern| changed.is_none_or(|action| action.matches_fields(*pin));
+    reviewed.extend(runtime.config.pins.iter().filter(is_affected).cloned());
+    reviewed.sort();
+    reviewed.dedup();
+    let mut offered = Vec::new();
+    for pattern in &reviewed {
+        let status = status_of(runtime, pattern);
+        listing.set(pattern, status)?;
+        if status.is_offered() {
+            offered.push(pattern.clone());
+        }
+    }
+    if listing.offered_count() > PATTERNS {
         return Err(Error::too_many_actions(PATTERNS));
     }
-    let offers_where = |condition: fn(&Action) -> bool| {
-        runtime.offers_of(&runtime.actions.patterns_where(condition))
-    };
-    let is_offered = |pattern: &&Pattern| offered.binary_search(pattern).is_ok();
-    let vacant = offers_where(Action::is_lingering);
-    let mut absent = offers_where(Action::is_absent);
-    absent.retain(|pattern| !is_offered(&pattern));
-    let is_empty = offered.is_empty() && absent.is_empty();
-    let withdrawn = offers_where(Action::is_withdrawing);
-    let (withdrawing, absent): (Vec<_>, Vec<_>) =
-        absent.into_iter().partition(|pattern| withdrawn.binary_search(pattern).is_ok());
-    let served = offered.iter().filter(|pattern| vacant.binary_search(pattern).is_err());
-    let retiring = offers_where(Action::is_retiring);
-    let advertisement = Advertisement {
-        addr: addr.to_string(),
-        patterns: served.map(Pattern::to_string).collect(),
-        vacant: vacant.iter().map(Pattern::to_string).collect(),
-        instance: runtime.instance.split('/').next().map(str::to_owned),
-        withdrawing: withdrawing.iter().map(Pattern::to_string).collect(),
-        absent: absent.iter().map(Pattern::to_string).collect(),
-        retiring: retiring.iter().filter(is_offered).map(Pattern::to_string).collect(),
-    };
-    if is_empty && runtime.node.entry(runtime.node.addr(), KEY).is_none() {
-        return Ok(());
+    if !listing.is_empty() || runtime.node.entry(runtime.node.addr(), KEY).is_some() {
+        write(runtime, &listing, addr)?;
+        runtime.directory.set_own(changed.and(Some(&reviewed)), offered);
     }
-    // A deletion would look like a stop, so an empty advertisement stays for a while.
-    let ttl = is_empty.then_some(runtime.config.absence_time);
-    let absent_count = write(runtime, advertisement, ttl)?;
-    Ending::Evicted.log(&absent[absent_count..]);
-    runtime.directory.set_own(offered);
+    *runtime.listing.lock() = Some(listing);
     Ok(())
 }
 
-/// Sets the key. If the value is too large, the other lists make way for the patterns on
-/// offer. Returns how many absent ones have fit.
-fn write(
-    runtime: &Runtime,
-    mut advertisement: Advertisement,
-    ttl: Option<Duration>,
-) -> Result<usize, Error> {
-    let extension = runtime.extension.lock();
-    loop {
-        let count = advertisement.absent.len();
-        let Some(extension) = extension.as_ref() else { return Ok(count) };
-        let written = extension.set_with_ttl(Value::encode(&advertisement)?, ttl);
-        let Advertisement { retiring, withdrawing, absent, .. } = &mut advertisement;
-        let optional = [retiring, withdrawing, absent].into_iter().find(|list| !list.is_empty());
-        match (written, optional) {
-            (Err(Error::ValueTooLarge { len, limit, .. }), Some(optional)) => {
-                let mut excess = len.saturating_sub(limit).max(1);
-                while excess > 0
-                    && let Some(dropped) = optional.pop()
-                {
-                    excess = excess.saturating_sub(dropped.len());
-                }
+/// Returns what to publish about a pattern. It may stand for the action that has this pattern, and
+/// if it is a pin, for the more general action that the pin calls.
+fn status_of(runtime: &Runtime, pattern: &Pattern) -> Status {
+    let mut actions = Vec::from_iter(runtime.actions.get(pattern).map(|it| (pattern.clone(), it)));
+    if runtime.config.pins.contains(pattern) {
+        actions.extend(runtime.actions.find(pattern, &[]).map(|it| (it.pattern, it.action)));
+    }
+    actions.retain(|(own, _)| runtime.offered_as(own).contains(pattern));
+    let presences = Vec::from_iter(actions.iter().filter_map(|(_, it)| it.presence_for(None)));
+    let by_precedence = [
+        (Presence::Vacant, State::Vacant),
+        (Presence::Served, State::Served),
+        (Presence::Withdrawing, State::Withdrawing),
+        (Presence::Absent, State::Absent),
+    ];
+    let found = by_precedence.into_iter().find(|(presence, _)| presences.contains(presence));
+    Status {
+        state: found.map(|(_, state)| state),
+        is_retiring: actions.iter().any(|(_, action)| action.is_retiring()),
+    }
+}
+
+/// Sets the key. If the value is too large, the other lists make way for the patterns on offer.
+fn write(runtime: &Runtime, listing: &Listing, addr: SocketAddr) -> Result<(), Error> {
+    let addr = addr.to_string();
+    let instance = runtime.instance.split('/').next().unwrap_or_default();
+    // A deletion would look like a stop, so an empty advertisement stays for a while.
+    let ttl = listing.is_empty().then_some(runtime.config.absence_time);
+    let mut draft = listing.draft();
+    if let Some(extension) = runtime.extension.lock().as_ref() {
+        loop {
+            match extension.set_with_ttl(draft.encode(&addr, instance)?, ttl) {
+                Ok(()) => break,
+                Err(Error::ValueTooLarge { len, limit, .. })
+                    if draft.shorten(len.saturating_sub(limit).max(1)) => {}
+                Err(error) => return Err(error),
             }
-            (written, _) => return written.map(|()| count),
         }
     }
+    Ending::Evicted.log(&draft.evicted());
+    Ok(())
 }
 
 /// Reserves the node for a service that other nodes can call. A node can have only one.
@@ -197,7 +204,7 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
                 log_address(runtime);
             }
             published_as = Some(me);
-            publish_again(runtime);
+            publish_again(runtime, None);
         }
         match event {
             Ok(Event::Stopped { .. }) | Err(TryRecvError::Disconnected) => break,
@@ -212,7 +219,7 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
                     && peer != me
                 {
                     retirement::retire(runtime, &pattern);
-                    announce_change(runtime);
+                    announce_change(runtime, None);
                 }
             }
             Ok(Event::Missed { .. }) => {
@@ -237,22 +244,23 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
 fn review_absences(runtime: &Runtime) -> Option<Instant> {
     let review = retirement::review(runtime);
     if review.has_changed {
-        announce_change(runtime);
+        announce_change(runtime, None);
     }
     review.next_deadline
 }
 
-/// Tells other nodes, and the calls that wait here, that the actions have changed.
-pub(super) fn announce_change(runtime: &Runtime) {
-    publish_again(runtime);
+/// Tells other nodes, and the calls that wait here, that the actions have changed. `changed` is as
+/// for [`publish`].
+pub(super) fn announce_change(runtime: &Runtime, changed: Option<&Pattern>) {
+    publish_again(runtime, changed);
     runtime.directory.notify_changed();
 }
 
-pub(super) fn publish_again(runtime: &Runtime) {
+pub(super) fn publish_again(runtime: &Runtime, changed: Option<&Pattern>) {
     let _publishing = runtime.publishing.lock();
     if runtime.is_closed() {
         return;
     }
     // The same patterns were published before, so this fails only if the node has stopped.
-    let _ = publish(runtime);
+    let _ = publish(runtime, changed);
 }

@@ -146,8 +146,13 @@ impl Context {
 
     /// Returns the data attached with [`Call::custom`](crate::Call::custom) or Seneca's `custom$`.
     pub fn custom(&self) -> Message {
-        let custom = self.inner.metadata.custom.as_deref();
-        custom.and_then(|custom| serde_json::from_str(custom).ok()).unwrap_or_default()
+        self.custom_json().and_then(|custom| serde_json::from_str(custom).ok()).unwrap_or_default()
+    }
+
+    /// Returns the custom data as a JSON object, unless there is none. Not public API.
+    #[doc(hidden)]
+    pub fn custom_json(&self) -> Option<&str> {
+        self.inner.metadata.custom.as_deref()
     }
 
     /// Returns the transaction ID, which a call shares with all its nested calls on every node.

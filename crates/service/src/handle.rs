@@ -240,10 +240,10 @@ impl Service {
             return Err(Error::Stopped);
         }
         let replaced = runtime.actions.add(pattern.clone(), action);
-        let published = if runtime.actions.len() <= PATTERNS {
-            cluster::publish(runtime)
-        } else {
+        let published = if runtime.actions.exceeds(PATTERNS) {
             Err(Error::too_many_actions(PATTERNS))
+        } else {
+            cluster::publish(runtime, Some(&pattern))
         };
         let unused = match (&published, replaced) {
             (Ok(()), replaced) => replaced,
@@ -295,7 +295,7 @@ impl Service {
     /// doesn't join within 10 seconds, and [`Error::Stopped`] if the service is closed.
     pub fn retire(&self, pattern: impl IntoPattern) -> Result<bool, Error> {
         let is_known = retirement::request(self.runtime(), &pattern.into_pattern()?)?;
-        cluster::announce_change(self.runtime());
+        cluster::announce_change(self.runtime(), None);
         Ok(is_known)
     }
 
@@ -560,7 +560,7 @@ impl Drop for Inner {
 impl Drain for Inner {
     fn begin(&self) {
         if self.runtime.work.enter(Phase::Draining) {
-            cluster::publish_again(&self.runtime);
+            cluster::publish_again(&self.runtime, None);
             self.runtime.stop_lingering();
             self.runtime.review_absences_soon();
         }
@@ -704,7 +704,7 @@ pub(super) fn remove_action(
         }
         None => runtime.actions.remove(pattern),
     };
-    let published = cluster::publish(runtime);
+    let published = cluster::publish(runtime, Some(pattern));
     // Unlock before the removed handler is dropped.
     drop(publishing);
     drop((action, removed));

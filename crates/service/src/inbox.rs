@@ -159,7 +159,7 @@ impl Inbox {
                     action.set_retiring_until(None);
                 }
                 if was_vacant || retiring.is_some() {
-                    announce_change(self.service.runtime());
+                    announce_change(self.service.runtime(), Some(&pattern));
                 }
             }
             Entry::Vacant(place) => {
@@ -211,7 +211,7 @@ impl Inbox {
     fn stop_worker(&self) -> Absence {
         let runtime = self.service.runtime();
         if runtime.turn_into_stops(|absence| absence.is_withdrawal_by(&self.queue)) {
-            announce_change(runtime);
+            announce_change(runtime, None);
         }
         runtime.absence_after_stop()
     }
@@ -238,7 +238,7 @@ impl Inbox {
             }
         }
         if !withdrawn.is_empty() {
-            announce_change(runtime);
+            announce_change(runtime, pattern);
             runtime.review_absences_soon();
         }
         if pattern.is_none() || patterns.is_empty() {
@@ -348,7 +348,7 @@ fn withdraw_absent(runtime: &Runtime, pattern: &Pattern, withdrawal: &Absence) {
     if group.replace_absence(withdrawal, |_| true) {
         group.stop_lingering();
         remove_if_unused(runtime, pattern);
-        announce_change(runtime);
+        announce_change(runtime, Some(pattern));
         runtime.review_absences_soon();
     }
 }
@@ -367,7 +367,7 @@ fn start_linger_timer(
         }
         remove_if_unused(&runtime, &pattern);
         if group.is_vacant_for(None) {
-            announce_change(&runtime);
+            announce_change(&runtime, Some(&pattern));
         }
     })
 }

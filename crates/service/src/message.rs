@@ -1,22 +1,22 @@
 //! Messages: JSON objects, and the types that can be turned into them.
 
 use std::borrow::Cow;
-use std::sync::Arc;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use grapevine_cluster::support::{BYTES_KEY, ExactNumbers};
+use grapevine_cluster::support::BYTES_KEY;
 use serde::Serialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Number, Value};
 
 use crate::error::ActError;
-use crate::json::{self, Refusal};
+use crate::fields::{Field, Fields, compared, outline};
+use crate::json::keys::unquoted;
+use crate::json::meaning::is_same;
+use crate::json::{self, kind_of};
+use crate::object::{Object, Refusal};
 use crate::pattern::compare::Compared;
 use crate::pattern::{MAX_KEY_BYTES, MAX_PAIRS, Pattern, text};
-
-/// An error names at most this many keys of a message.
-const MAX_SHOWN_KEYS: usize = 16;
-/// An error shows no key or value that is longer than this many bytes.
-const MAX_SHOWN_BYTES: usize = 64;
 
 /// The JSON object that a call passes to an action.
 pub type Message = Map<String, Value>;
@@ -30,57 +30,103 @@ pub type Message = Map<String, Value>;
 /// top-level key that ends in `$` or is `__proto__`, or another value for a key of the pattern. The
 /// exception is a handler that forwards its message, which may replace the keys of the pattern that
 /// it was called by.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone)]
 pub struct CallMessage {
-    pattern: Message,
-    data: Message,
+    pattern: Object,
+    data: Object,
     /// `None` if there is no data.
     pub(crate) pattern_keys: Option<Arc<[String]>>,
     pub(crate) directives: Directives,
+    /// The keys for which the pattern and the data have different values.
+    conflicts: Vec<String>,
+    /// Only for an application that asks. A call doesn't need them.
+    parsed_pattern: OnceLock<Message>,
+    parsed_data: OnceLock<Message>,
 }
 
 /// The options that a pattern sets with keys that end in `$`.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Default)]
 pub(crate) struct Directives {
     pub(crate) timeout: Option<Duration>,
     pub(crate) idempotent: bool,
     pub(crate) shard: Option<Vec<u8>>,
-    pub(crate) default: Option<Value>,
-    pub(crate) custom: Message,
+    /// As JSON.
+    pub(crate) default: Option<String>,
+    pub(crate) custom: Option<Object>,
 }
 
 impl CallMessage {
-    fn new(pattern: Message, mut data: Message) -> Result<CallMessage, ActError> {
-        if data.len() == 1 && data.contains_key(BYTES_KEY) {
+    fn new(pattern: Object, mut data: Object) -> Result<CallMessage, ActError> {
+        let given = data.fields();
+        if given.len() == 1 && given.iter().any(|field| field.name() == BYTES_KEY) {
             let problem = "the data must be an object; put the bytes in one of its fields";
             return Err(ActError::invalid_message(problem));
         }
-        // When Seneca copies a message, the copy inherits the fields of `__proto__`.
-        if let Some(key) = data.keys().find(|key| key.ends_with('$') || *key == "__proto__") {
-            return Err(ActError::invalid_message(format!(
-                "the data has the field {}, but `__proto__` and names that end in `$` are \
-                 reserved; rename it, or nest the data in a field of its own",
-                json::shown_key(key)
-            )));
+        let written = pattern.fields();
+        let mut has_copies = false;
+        let mut has_own_keys = false;
+        let mut conflicts = Vec::new();
+        for field in given.iter() {
+            let key = field.name();
+            // When Seneca copies a message, the copy inherits the fields of `__proto__`.
+            if field.is_directive() || key == "__proto__" {
+                return Err(ActError::invalid_message(format!(
+                    "the data has the field {}, but `__proto__` and names that end in `$` are \
+                     reserved; rename it, or nest the data in a field of its own",
+                    json::shown_key(&key)
+                )));
+            }
+            match written.value(&key) {
+                Some(value) if is_same(value, field.value) => has_copies = true,
+                Some(_) => conflicts.push(key.into_owned()),
+                None => has_own_keys = true,
+            }
         }
-        data.retain(|key, value| pattern.get(key) != Some(value));
-        let directives = Directives::parse(&pattern)?;
+        if has_copies {
+            data.remove_where(|field| {
+                written.value(&field.name()).is_some_and(|value| is_same(value, field.value))
+            });
+        }
+        let directives = Directives::parse(&written)?;
         let mut pattern_keys = None;
-        if data.keys().any(|key| !pattern.contains_key(key)) {
-            let keys = pattern.keys().filter(|key| !key.ends_with('$')).cloned().collect();
+        if has_own_keys {
+            let keys = written.iter().filter(|field| !field.is_directive());
+            let keys = keys.map(|field| field.name().into_owned()).collect();
             pattern_keys = Some(checked_pattern_keys(keys).map_err(ActError::invalid_message)?);
         }
-        Ok(CallMessage { pattern, data, pattern_keys, directives })
+        Ok(CallMessage {
+            pattern,
+            data,
+            pattern_keys,
+            directives,
+            conflicts,
+            parsed_pattern: OnceLock::new(),
+            parsed_data: OnceLock::new(),
+        })
     }
 
     /// Returns the pattern, including its `$` keys.
     pub fn pattern(&self) -> &Message {
-        &self.pattern
+        self.parsed_pattern.get_or_init(|| parsed(&self.pattern))
     }
 
     /// Returns the data, without the fields that have the same value in the pattern.
+    ///
+    /// A message keeps its data as JSON text, so the first call to this method parses it.
     pub fn data(&self) -> &Message {
-        &self.data
+        self.parsed_data.get_or_init(|| parsed(&self.data))
+    }
+
+    /// Returns [`CallMessage::pattern`] as one line of JSON.
+    #[doc(hidden)]
+    pub fn pattern_json(&self) -> &str {
+        self.pattern.as_str()
+    }
+
+    /// Returns [`CallMessage::data`] as one line of JSON.
+    #[doc(hidden)]
+    pub fn data_json(&self) -> &str {
+        self.data.as_str()
     }
 
     /// Returns the timeout that the pattern sets with `timeout$`.
@@ -97,47 +143,66 @@ impl CallMessage {
 
     /// Whether the pattern gives a field of the data another value.
     pub(crate) fn has_conflict(&self) -> bool {
-        self.pattern.keys().any(|key| self.data.contains_key(key))
+        !self.conflicts.is_empty()
     }
 
     /// Whether the data had all of these fields, with the same values.
-    pub(crate) fn has_in_data(&self, fields: &Message) -> bool {
-        let given = |key| self.data.get(key).or_else(|| self.pattern.get(key));
-        fields.iter().all(|(key, value)| given(key) == Some(value))
+    pub(crate) fn has_in_data(&self, fields: &Fields<'_>) -> bool {
+        fields.iter().all(|field| {
+            let key = field.name();
+            let given =
+                self.data.fields().value(&key).or_else(|| self.pattern.fields().value(&key));
+            given.is_some_and(|value| is_same(value, field.value))
+        })
     }
 
     /// Joins the pattern and the data. A field of the data may only give way to the pattern's value
-    /// if `may_replace` says so.
+    /// if `may_replace` says so, given its key and its [compared](Compared) value.
     pub(crate) fn merged(
         self,
-        may_replace: impl Fn(&str, &Value) -> bool,
-    ) -> Result<Message, ActError> {
-        if self.data.is_empty() {
-            return Ok(self.pattern);
+        may_replace: impl Fn(&str, Option<Cow<'_, str>>) -> bool,
+    ) -> Result<Object, ActError> {
+        let CallMessage { pattern, mut data, conflicts, .. } = self;
+        if let Some(key) =
+            conflicts.iter().find(|key| !may_replace(key, data.fields().compared(key)))
+        {
+            return Err(ActError::invalid_message(format!(
+                "the data has the field {}, but the pattern gives it another value; rename or \
+                 remove it, or nest the data in a field of its own (to forward a changed message, \
+                 pass its call as `context` or `for_call`)",
+                json::shown_key(key)
+            )));
         }
-        let mut message = self.data;
-        for (key, value) in self.pattern {
-            if message.get(&key).is_some_and(|replaced| !may_replace(&key, replaced)) {
-                return Err(ActError::invalid_message(format!(
-                    "the data has the field {}, but the pattern gives it another value; rename or \
-                     remove it, or nest the data in a field of its own (to forward a changed \
-                     message, pass its call as `context` or `for_call`)",
-                    json::shown_key(&key)
-                )));
-            }
-            message.insert(key, value);
+        if conflicts.is_empty() {
+            data.append(pattern);
+        } else {
+            data.extend(pattern);
         }
-        Ok(message)
+        Ok(data)
     }
 
     pub(crate) fn shown(&self) -> String {
-        outline(self.pattern.keys().map(String::as_str), self)
+        outline(self.pattern.fields().iter().map(Field::name), self)
+    }
+}
+
+impl fmt::Debug for CallMessage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let CallMessage { pattern, data, .. } = self;
+        f.debug_struct("CallMessage").field("pattern", pattern).field("data", data).finish()
+    }
+}
+
+impl PartialEq for CallMessage {
+    fn eq(&self, other: &CallMessage) -> bool {
+        is_same(self.pattern_json(), other.pattern_json())
+            && is_same(self.data_json(), other.data_json())
     }
 }
 
 impl Compared for CallMessage {
     fn compared(&self, key: &str) -> Option<Cow<'_, str>> {
-        self.pattern.compared(key).or_else(|| self.data.compared(key))
+        compared(self.pattern.fields().get(key).or_else(|| self.data.fields().get(key))?)
     }
 
     fn pattern_keys(&self) -> Option<&[String]> {
@@ -146,28 +211,36 @@ impl Compared for CallMessage {
 }
 
 impl Directives {
-    fn parse(pattern: &Message) -> Result<Directives, ActError> {
+    fn parse(pattern: &Fields<'_>) -> Result<Directives, ActError> {
         let mut directives = Directives::default();
-        for (key, value) in pattern {
-            let invalid = |expected| wrong_kind(key, expected, value);
-            match (key.as_str(), value) {
-                ("timeout$", _) => {
-                    let timeout =
-                        value.as_f64().and_then(|ms| Duration::try_from_secs_f64(ms / 1e3).ok());
+        for field in pattern.iter().filter(|field| field.is_directive()) {
+            let key = field.name();
+            let value = field.value;
+            let invalid = |expected| wrong_kind(&key, expected, value);
+            match &*key {
+                "timeout$" => {
+                    let ms = value.parse::<f64>().ok();
+                    let timeout = ms.and_then(|ms| Duration::try_from_secs_f64(ms / 1e3).ok());
                     let problem = "timeout$ must be a number of milliseconds, 0 or more";
                     directives.timeout =
                         Some(timeout.ok_or_else(|| ActError::invalid_message(problem))?);
                 }
-                ("idempotent$", Value::Bool(idempotent)) => directives.idempotent = *idempotent,
-                ("idempotent$", _) => return Err(invalid("a boolean")),
-                ("shard$", Value::String(shard)) => directives.shard = Some(shard.clone().into()),
-                ("shard$", Value::Number(shard)) => {
-                    directives.shard = Some(shard.to_string().into())
+                "idempotent$" => {
+                    directives.idempotent = value.parse().map_err(|_| invalid("a boolean"))?;
                 }
-                ("shard$", _) => return Err(invalid("a string or a number")),
-                ("custom$", Value::Object(custom)) => directives.custom = custom.clone(),
-                ("custom$", _) => return Err(invalid("an object")),
-                ("default$", _) => directives.default = Some(value.clone()),
+                "shard$" if value.starts_with('"') => {
+                    directives.shard = Some(unquoted(value).into_owned().into());
+                }
+                "shard$" => {
+                    let shard: Number =
+                        value.parse().map_err(|_| invalid("a string or a number"))?;
+                    directives.shard = Some(shard.to_string().into());
+                }
+                "custom$" if value.starts_with('{') => {
+                    directives.custom = Some(Object::copy_of(value)?);
+                }
+                "custom$" => return Err(invalid("an object")),
+                "default$" => directives.default = Some(value.to_owned()),
                 _ => {}
             }
         }
@@ -206,25 +279,25 @@ impl IntoMessage for CallMessage {
 
 impl IntoMessage for Message {
     fn into_message(self) -> Result<CallMessage, ActError> {
-        CallMessage::new(self, Message::new())
+        (&self).into_message()
     }
 }
 
 impl IntoMessage for &Message {
     fn into_message(self) -> Result<CallMessage, ActError> {
-        self.clone().into_message()
+        CallMessage::new(Object::of(self)?, Object::new())
     }
 }
 
 impl IntoMessage for Value {
     fn into_message(self) -> Result<CallMessage, ActError> {
-        object(self)?.into_message()
+        (&self).into_message()
     }
 }
 
 impl IntoMessage for &Value {
     fn into_message(self) -> Result<CallMessage, ActError> {
-        self.clone().into_message()
+        CallMessage::new(Object::of(self)?, Object::new())
     }
 }
 
@@ -256,9 +329,9 @@ impl IntoMessage for &Pattern {
 impl<T: Serialize> IntoMessage for (&str, T) {
     fn into_message(self) -> Result<CallMessage, ActError> {
         let (pattern, data) = self;
-        let data = serde_json::to_value(ExactNumbers(&data))
-            .map_err(|error| ActError::invalid_message(error.to_string()))?;
-        CallMessage::new(text::parse(pattern).map_err(ActError::invalid_message)?, object(data)?)
+        let data = Object::of(&data)?;
+        let pattern = text::parse(pattern).map_err(ActError::invalid_message)?;
+        CallMessage::new(Object::of(&pattern)?, data)
     }
 }
 
@@ -303,17 +376,19 @@ fn combine(
     data: Option<&str>,
     parse_relaxed: fn(&str) -> Result<Message, String>,
 ) -> Result<CallMessage, ActError> {
-    let data = match json::parse_unchanged(data.unwrap_or("{}")) {
-        Ok(json) => object(json)?,
+    let data = match data.map_or_else(|| Ok(Object::new()), Object::read) {
+        Ok(data) => data,
         Err(Refusal::NotJson(error)) => {
             return Err(ActError::invalid_message(format!("the data is not JSON: {error}")));
         }
-        Err(Refusal::Changed(problem)) => return Err(ActError::invalid_message(problem)),
+        Err(Refusal::Invalid(problem)) => return Err(ActError::invalid_message(problem)),
     };
-    let pattern = match json::parse_unchanged(pattern) {
-        Ok(json) => object(json)?,
-        Err(Refusal::NotJson(_)) => parse_relaxed(pattern).map_err(ActError::invalid_message)?,
-        Err(Refusal::Changed(problem)) => return Err(ActError::invalid_message(problem)),
+    let pattern = match Object::read(pattern) {
+        Ok(pattern) => pattern,
+        Err(Refusal::NotJson(_)) => {
+            Object::of(&parse_relaxed(pattern).map_err(ActError::invalid_message)?)?
+        }
+        Err(Refusal::Invalid(problem)) => return Err(ActError::invalid_message(problem)),
     };
     CallMessage::new(pattern, data)
 }
@@ -328,40 +403,15 @@ pub(crate) fn checked_pattern_keys(keys: Vec<String>) -> Result<Arc<[String]>, S
     Ok(keys.into())
 }
 
-/// Describes a message for an error, as in `{role:shop,cmd:login,password:...}`. Any value may be a
-/// secret, except for `role` and `cmd`, which name the action by convention.
-pub(crate) fn outline<'k>(keys: impl Iterator<Item = &'k str>, message: &impl Compared) -> String {
-    let is_short = |text: &str| text.len() <= MAX_SHOWN_BYTES;
-    let keys = keys.filter(|key| is_short(key) && !key.ends_with('$') && !message.is_data(key));
-    let mut pairs = Vec::new();
-    for key in keys.take(MAX_SHOWN_KEYS) {
-        let value = if matches!(key, "role" | "cmd") { message.compared(key) } else { None };
-        let value = value.as_deref().filter(|value| is_short(value)).unwrap_or("...");
-        pairs.push(format!("{}:{}", key.escape_debug(), value.escape_debug()));
-    }
-    format!("{{{}}}", pairs.join(","))
-}
-
-pub(crate) fn object(value: Value) -> Result<Message, ActError> {
-    match value {
-        Value::Object(object) => Ok(object),
-        other => {
-            Err(ActError::invalid_message(format!("expected an object, not {}", kind_of(&other))))
-        }
-    }
-}
-
-pub(crate) fn wrong_kind(name: &str, expected: &str, value: &Value) -> ActError {
+/// `value` is JSON.
+pub(crate) fn wrong_kind(name: &str, expected: &str, value: &str) -> ActError {
     ActError::invalid_message(format!("{name} must be {expected}, not {}", kind_of(value)))
 }
 
-fn kind_of(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "null",
-        Value::Bool(_) => "a boolean",
-        Value::Number(_) => "a number",
-        Value::String(_) => "a string",
-        Value::Array(_) => "an array",
-        Value::Object(_) => "an object",
+fn parsed(object: &Object) -> Message {
+    match json::parse(object.as_str()) {
+        Ok(Value::Object(fields)) => fields,
+        // It was checked when the message was made.
+        _ => Message::new(),
     }
 }

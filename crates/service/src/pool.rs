@@ -59,7 +59,12 @@ impl Pools {
         // The other half of the memory stays available to the other actions.
         let pool = Pool::new(config.workers, config.queue, config.buffered_bytes / 2);
         let mut pools = self.0.lock();
-        pools.retain(|pool| pool.strong_count() > 0);
+        if pools.len() == pools.capacity() {
+            pools.retain(|pool| pool.strong_count() > 0);
+            // This many can be added before the next sweep.
+            let live = pools.len();
+            pools.reserve(live);
+        }
         pools.push(Arc::downgrade(&pool));
         pool
     }

@@ -13,6 +13,7 @@ use crate::actions::queue::Queue;
 use crate::actions::{Actions, Target};
 use crate::answers::Answers;
 use crate::client::directory::Directory;
+use crate::client::listing::Listing;
 use crate::config::ServiceConfig;
 use crate::error::ActError;
 use crate::lock::Mutex;
@@ -60,6 +61,8 @@ pub(crate) struct Runtime {
     has_warned_of_no_listener: AtomicBool,
     /// Held while the actions are published, so that the latest list is published last.
     pub(super) publishing: Mutex<()>,
+    /// What was last published. `None` before the first time, and after a failure.
+    pub(super) listing: Mutex<Option<Listing>>,
     /// Tells the directory's thread that a local absence has begun or changed.
     pub(super) absence_changed: (Sender<()>, Receiver<()>),
     /// Dropped when the service is closed. No value is sent.
@@ -108,6 +111,7 @@ impl Runtime {
             joined: AtomicBool::new(false),
             has_warned_of_no_listener: AtomicBool::new(false),
             publishing: Mutex::default(),
+            listing: Mutex::default(),
             absence_changed: bounded(1),
             open: Mutex::new(Some(open)),
             ended,
@@ -177,7 +181,7 @@ impl Runtime {
             // This fails only if the node has stopped, which withdraws the actions as well.
             let _ = extension.delete();
         }
-        self.directory.set_own(Vec::new());
+        self.directory.set_own(None, Vec::new());
     }
 
     pub(super) fn inboxes(&self) -> Vec<Arc<Queue>> {

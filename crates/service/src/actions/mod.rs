@@ -18,6 +18,7 @@ use crate::config::ServiceConfig;
 use crate::context::Context;
 use crate::error::{ActError, Failure, NOT_A_RESULT};
 use crate::json;
+use crate::json::tokens::Shape;
 use crate::lock::Mutex;
 use crate::outliers::Record;
 use crate::pattern::Pattern;
@@ -163,17 +164,8 @@ impl Action {
         }
     }
 
-    /// Whether the action is on offer only because a new inbox is expected.
-    pub(crate) fn is_lingering(&self) -> bool {
-        self.presence_for(None) == Some(Presence::Vacant)
-    }
-
     pub(crate) fn is_absent(&self) -> bool {
         matches!(self.presence_for(None), Some(Presence::Absent | Presence::Withdrawing))
-    }
-
-    pub(crate) fn is_withdrawing(&self) -> bool {
-        self.presence_for(None) == Some(Presence::Withdrawing)
     }
 
     /// Whether the action has neither a handler nor an inbox, and isn't lingering.
@@ -194,7 +186,7 @@ impl Action {
     }
 
     /// An action whose inboxes are all draining can only be called by their own workers.
-    fn presence_for(&self, caller: Option<u64>) -> Option<Presence> {
+    pub(crate) fn presence_for(&self, caller: Option<u64>) -> Option<Presence> {
         self.group().map_or(Some(Presence::Served), |group| group.presence_for(caller))
     }
 }
@@ -248,6 +240,7 @@ fn encode(result: &impl Serialize) -> Outcome {
     if !text.starts_with(['{', '[', 'n']) {
         return Err(ActError::invalid_result(NOT_A_RESULT.to_owned()));
     }
+    Shape::of(&text).check_depth().map_err(ActError::invalid_result)?;
     Ok(text)
 }
 
@@ -340,9 +333,11 @@ impl Actions {
         targets
     }
 
-    /// Returns the number of actions that count toward the limit.
-    pub(crate) fn len(&self) -> usize {
-        self.matcher.lock().iter().filter(|(_, action)| !action.is_unused()).count()
+    /// Whether more than this many actions are in use.
+    pub(crate) fn exceeds(&self, limit: usize) -> bool {
+        let matcher = self.matcher.lock();
+        matcher.len() > limit
+            && matcher.iter().filter(|(_, action)| !action.is_unused()).count() > limit
     }
 
     pub(crate) fn get(&self, pattern: &Pattern) -> Option<Arc<Action>> {

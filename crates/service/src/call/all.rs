@@ -11,11 +11,11 @@ use serde_json::json;
 use crate::call::attempt::{Attempt, Tried};
 use crate::client::provider::Provider;
 use crate::error::{ActError, Failure};
+use crate::fields::Fields;
 use crate::json::{MAX_PORTABLE_DEPTH, is_portable};
 use crate::local::{self, Started};
 use crate::lock::Oneshot;
 use crate::logging::log_limited;
-use crate::seneca::json::Fields;
 use crate::seneca::{self, Outcome};
 use crate::threads;
 
@@ -151,7 +151,7 @@ fn start(attempt: &Arc<Attempt>, provider: &Arc<Provider>) -> Arc<Oneshot<Vec<Ou
 
 /// Calls a provider, and returns one outcome for each of its handlers.
 fn ask(attempt: &Attempt, provider: &Arc<Provider>) -> Result<Vec<Outcome>, ActError> {
-    let fields = attempt.fields()?;
+    let fields = attempt.fields();
     let mut tried = Tried::default();
     while !tried.has_excluded(provider) {
         let Some(result) = attempt.try_provider(&fields, provider, None, &mut tried)? else {

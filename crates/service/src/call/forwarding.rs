@@ -3,31 +3,30 @@
 //! A message that is sent in one piece is all pattern. If a handler copies the message that it has
 //! received, its caller's data would become part of that pattern, and the pins wouldn't apply.
 
-use serde_json::Value;
+use std::borrow::Cow;
 
 use crate::call::attempt::Attempt;
 use crate::context::Context;
 use crate::error::ActError;
+use crate::fields::Fields;
 use crate::message::CallMessage;
 use crate::pattern::Pattern;
-use crate::pattern::compare::{Compared, as_text};
+use crate::pattern::compare::Compared;
 use crate::runtime::Runtime;
-use crate::seneca::json::Fields;
 
 /// Finds the unanswered call whose message is being forwarded as data, by an application that reads
 /// an inbox and hasn't named a context.
 pub(super) fn forwarded_call(runtime: &Runtime, message: &CallMessage) -> Option<Context> {
     let is_forwarded = |call: &Context| {
         has_keys_of(message, call.pattern())
-            && serde_json::from_str(call.message()).is_ok_and(|it| message.has_in_data(&it))
+            && Fields::read_unchecked(call.message()).is_ok_and(|it| message.has_in_data(&it))
     };
     runtime.inboxes().iter().flat_map(|inbox| inbox.contexts()).find(is_forwarded)
 }
 
 /// Returns whether a nested call's pattern may replace this field of its data. It may if the field
 /// is a copy from the pattern that the handler was called by, because that has done its job.
-pub(super) fn may_replace(context: &Context, key: &str, value: &Value) -> bool {
-    let text = as_text(value);
+pub(super) fn may_replace(context: &Context, key: &str, text: Option<Cow<'_, str>>) -> bool {
     // This usual case doesn't need the received message, which may be large.
     if text.is_some() && context.pattern().compared(key) == text {
         return true;
@@ -45,12 +44,12 @@ pub(super) fn check(attempt: &Attempt, context: &Context) -> Result<(), ActError
     if !is_pinned && context.pattern_keys().is_none() {
         return Ok(());
     }
-    let sent = attempt.fields()?;
+    let sent = attempt.fields();
     let may_be_a_copy = has_keys_of(&sent, own);
     if !may_be_a_copy {
         return Ok(());
     }
-    let received = Fields::read(context.message()).map_err(ActError::invalid_message)?;
+    let received = Fields::read_unchecked(context.message()).map_err(ActError::invalid_message)?;
     let received = received.with_pattern_keys(context.pattern_keys());
     let here = runtime.actions.find(&sent, &attempt.skipped_here()).map(|target| target.pattern);
     let chosen = attempt.route(&sent).map(|route| route.pattern);

@@ -7,8 +7,8 @@ use log::Level;
 
 use crate::call::attempt::Attempt;
 use crate::error::ActError;
+use crate::fields::Fields;
 use crate::logging::log_limited;
-use crate::seneca::json::Fields;
 use crate::sync;
 use crate::work::Phase;
 

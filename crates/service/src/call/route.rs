@@ -7,12 +7,12 @@ use grapevine_cluster::Name;
 use crate::actions::{Presence, Target};
 use crate::call::attempt::Attempt;
 use crate::client::directory::{Offer, Offers};
+use crate::fields::Fields;
 use crate::outliers::Record;
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::{Scope, precedence};
 use crate::runtime::Runtime;
-use crate::seneca::json::Fields;
 
 /// The most specific pattern for a message, and everyone who offers it. If nobody does, it is
 /// absent.

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use grapevine_cluster::PeerAddr;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use crate::pattern::Pattern;
 
@@ -14,15 +14,15 @@ pub(crate) const KEY: &str = "grapevine/service";
 /// The number of patterns that one node can publish.
 pub(crate) const PATTERNS: usize = 1_024;
 
-/// The value stored under [`KEY`].
-#[derive(Serialize, Deserialize)]
+/// The value stored under [`KEY`], which a [`Listing`](super::listing::Listing) writes.
+#[derive(Deserialize)]
 pub(crate) struct Advertisement {
     /// The address at which the node accepts calls, `ADDRESS:PORT`.
     pub(crate) addr: String,
     /// The patterns that have a handler.
     pub(crate) patterns: Vec<String>,
     /// The patterns that have lost their last worker, but are expected to get another.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub(crate) vacant: Vec<String>,
     /// Identifies this run of the service. A pattern that the same run no longer lists has been
     /// retired, whereas the key is only deleted in a stop. Without this field, the two can't be
@@ -31,13 +31,13 @@ pub(crate) struct Advertisement {
     pub(crate) instance: Option<String>,
     /// The patterns that the application has withdrawn, but whose withdrawal may yet turn out to be
     /// part of a stop.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub(crate) withdrawing: Vec<String>,
     /// The patterns whose last worker has stopped, and that are no longer vacant.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub(crate) absent: Vec<String>,
     /// The patterns on offer that won't become absent, because an operator has retired them.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub(crate) retiring: Vec<String>,
 }
 

@@ -49,8 +49,8 @@ struct State {
     absences: Absences,
     /// The instance that each member advertises, and the patterns that it lists as absent.
     instances: BTreeMap<PeerAddr, (String, Vec<Pattern>)>,
-    /// The patterns that this node offers, sorted.
-    own: Vec<Pattern>,
+    /// The patterns that this node offers.
+    own: BTreeSet<Pattern>,
     rng: Rng,
 }
 
@@ -155,7 +155,7 @@ impl State {
     fn begin_absences(&mut self, origin: Origin, patterns: &[Pattern]) {
         let mut lost = BTreeSet::new();
         for pattern in patterns {
-            if self.matcher.get_mut(pattern).is_none() && self.own.binary_search(pattern).is_err() {
+            if self.matcher.get_mut(pattern).is_none() && !self.own.contains(pattern) {
                 self.matcher.insert(pattern.clone(), Offers::default());
                 lost.insert(pattern.clone());
             }
@@ -237,7 +237,7 @@ impl Directory {
             known: BTreeMap::new(),
             absences: Absences::new(config.absence_time),
             instances: BTreeMap::new(),
-            own: Vec::new(),
+            own: BTreeSet::new(),
             rng: Rng::with_seed(sync::unpredictable()),
         };
         let directory = Directory {
@@ -428,12 +428,24 @@ impl Directory {
         })
     }
 
-    /// Notes the sorted patterns that this node offers. They aren't absent, whoever else has gone.
-    pub(crate) fn set_own(&self, patterns: Vec<Pattern>) {
+    /// Notes which of the `reviewed` patterns, or else of all, this node offers. Those aren't absent,
+    /// whoever else has gone. `offered` is sorted.
+    pub(crate) fn set_own(&self, reviewed: Option<&[Pattern]>, offered: Vec<Pattern>) {
         let mut state = self.state.lock();
-        let back = state.absences.remove(|pattern| patterns.binary_search(pattern).is_ok());
-        state.release(&back);
-        state.own = patterns;
+        match reviewed {
+            Some(patterns) => {
+                for pattern in patterns {
+                    state.own.remove(pattern);
+                }
+            }
+            None => state.own.clear(),
+        }
+        let is_absent = |it| state.matcher.get_mut(it).is_some_and(|offers| offers.is_empty());
+        if offered.iter().any(is_absent) {
+            let back = state.absences.remove(|pattern| offered.binary_search(pattern).is_ok());
+            state.release(&back);
+        }
+        state.own.extend(offered);
     }
 
     /// Ends the absence of a pattern, if it is absent.

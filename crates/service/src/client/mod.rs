@@ -6,4 +6,5 @@ pub(crate) mod advertisement;
 pub(crate) mod connection;
 pub(crate) mod directory;
 pub(crate) mod events;
+pub(crate) mod listing;
 pub(crate) mod provider;

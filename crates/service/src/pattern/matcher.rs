@@ -34,6 +34,7 @@ use crate::pattern::{Pattern, key_order};
 /// match. The length of the message only affects the lookups of its keys.
 pub(crate) struct Matcher<T> {
     root: Node<T>,
+    len: usize,
 }
 
 /// A node of the trie: the pattern that consists of the pairs on the path, and the branches to
@@ -53,7 +54,11 @@ struct Choice<T> {
 impl<T> Matcher<T> {
     /// Creates an empty matcher.
     pub(crate) fn new() -> Matcher<T> {
-        Matcher { root: Node::new() }
+        Matcher { root: Node::new(), len: 0 }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.len
     }
 
     /// Inserts a pattern, and returns its previous item.
@@ -62,11 +67,16 @@ impl<T> Matcher<T> {
         for (key, value) in pattern.pairs() {
             node = node.choice_or_new(key).next_or_new(value);
         }
+        if node.entry.is_none() {
+            self.len += 1;
+        }
         node.entry.replace((pattern, item)).map(|(_, item)| item)
     }
 
     pub(crate) fn remove(&mut self, pattern: &Pattern) -> Option<T> {
-        self.root.remove(&mut pattern.pairs()).map(|(_, item)| item)
+        let (_, item) = self.root.remove(&mut pattern.pairs())?;
+        self.len -= 1;
+        Some(item)
     }
 
     pub(crate) fn get_mut(&mut self, pattern: &Pattern) -> Option<&mut T> {

@@ -7,11 +7,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::error::{ActError, Failure, NO_DETAILS, NOT_A_RESULT, code};
+use crate::fields::Fields;
+use crate::json;
 use crate::message::Message;
 use crate::net::budget::{MemoryBudget, Reservation};
 use crate::pattern::compare::{Compared, as_text};
 use crate::pattern::text;
-use crate::seneca::json::{self, Fields, parsed_bytes};
+use crate::seneca::json::parsed_bytes;
 
 /// The fields that Seneca sets in an error. Any other field comes from a handler.
 const STANDARD: [&str; 14] = [

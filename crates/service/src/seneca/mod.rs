@@ -14,11 +14,12 @@ use serde_json::value::RawValue;
 
 use crate::context::Metadata;
 use crate::error::{ActError, code};
+use crate::fields::Fields;
 use crate::json::problem;
 use crate::message::{Message, checked_pattern_keys};
 use crate::net::budget::MemoryBudget;
 use crate::pattern::Pattern;
-use crate::seneca::json::{Fields, parsed_bytes};
+use crate::seneca::json::parsed_bytes;
 use crate::sync;
 
 pub(crate) use errors::WireError;
@@ -335,7 +336,7 @@ impl<'a> Request<'a> {
         let pattern_keys: Option<Vec<String>> =
             serde_json::from_str(self.pattern_keys.unwrap_or("null"))
                 .map_err(|error| format!("`pattern_keys`: {}", problem(&error)))?;
-        let is_filled_object = |json: &&str| json.starts_with('{') && *json != "{}";
+        let is_filled_object = |json: &&str| json.starts_with('{') && json.contains('"');
         let custom = message.get("custom$").filter(is_filled_object);
         if custom.is_some_and(|custom| parsed_bytes::<Value>(custom) > budget.half()) {
             let problem = "`custom$` would take more than half of `service.buffered_bytes` once it \

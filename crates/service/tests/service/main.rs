@@ -16,6 +16,7 @@ mod bad_lines;
 mod bad_providers;
 mod boundaries;
 mod cache;
+mod call_data;
 mod calling;
 mod choosing;
 mod context;

@@ -5,14 +5,17 @@
 //! `$serde_json::private::RawValue` with no depth limit, so a few hundred kB of input can overflow
 //! the stack.
 
-use std::collections::{BTreeMap, HashSet};
+pub(crate) mod changes;
+pub(crate) mod keys;
+pub(crate) mod meaning;
+pub(crate) mod tokens;
 
-use grapevine_cluster::support::{
-    INTEGER_TOO_LARGE, TOO_PRECISE, Transcoded, fits_float, hide_value,
-};
+use grapevine_cluster::support::{Transcoded, fits_float, hide_value};
 use serde::de::DeserializeSeed;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
+
+use crate::json::changes::{Numbers, scan};
+use crate::json::tokens::{Shape, Token, Tokens};
 
 /// Leaves room for the reply around a value, within the 127 levels that serde_json accepts.
 pub(crate) const MAX_PORTABLE_DEPTH: usize = 100;
@@ -23,7 +26,6 @@ const MAX_SHOWN_CHARS: usize = 64;
 #[doc(hidden)]
 pub const LONE_SURROGATE: &str = "a string contains a lone surrogate, which is half of a \
                                   character; cut strings between characters, or use bytes";
-const REPEATED_KEY: &str = "an object has the same key twice; remove one of them";
 
 /// Parses any JSON value. Lone surrogates become U+FFFD, and no key has a special meaning.
 ///
@@ -41,25 +43,6 @@ pub fn parse(text: impl AsRef<[u8]>) -> serde_json::Result<serde_json::Value> {
     let mut text = text.as_ref().to_vec();
     replace_lone_surrogates(&mut text);
     serde_json::to_value(read(&text)?)
-}
-
-/// Why JSON can't be parsed as it is written.
-pub(crate) enum Refusal {
-    NotJson(serde_json::Error),
-    /// The text names the top-level field.
-    Changed(String),
-}
-
-/// Like [`parse`], for a call's pattern or data, which must arrive unchanged.
-pub(crate) fn parse_unchanged(text: &str) -> Result<serde_json::Value, Refusal> {
-    if has_lone_surrogate(text.as_bytes()) {
-        let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text).unwrap_or_default();
-        let field = fields.iter().find(|(_, value)| has_lone_surrogate(value.get().as_bytes()));
-        return Err(Refusal::Changed(in_field(field.map(|(key, _)| &**key), LONE_SURROGATE)));
-    }
-    let json = read(text.as_bytes()).and_then(serde_json::to_value).map_err(Refusal::NotJson)?;
-    check_fields(text).map_err(Refusal::Changed)?;
-    Ok(json)
 }
 
 fn read(text: &[u8]) -> serde_json::Result<Transcoded> {
@@ -81,16 +64,33 @@ pub fn transcode<'de>(
 /// Checks that parsing this valid JSON neither rounds a number nor drops a repeated key.
 #[doc(hidden)]
 pub fn check_exact(text: &str) -> Result<(), &'static str> {
-    find_change(text).map_or(Ok(()), |change| Err(change.problem))
+    scan(text, Numbers::Unchecked).map(drop).map_err(|change| change.problem)
 }
 
 /// Like [`check_exact`], for an object. The error names the top-level field.
 pub(crate) fn check_fields(text: &str) -> Result<(), String> {
-    let Some(Change { field, problem }) = find_change(text) else { return Ok(()) };
-    Err(in_field(field.map(unquoted).as_deref(), problem))
+    scan(text, Numbers::Unchecked).map(drop).map_err(|change| change.describe())
 }
 
-fn in_field(key: Option<&str>, problem: &str) -> String {
+/// Refuses JSON that is nested too deeply, or has a key that serde_json treats specially. Other
+/// errors are left to the parser.
+pub(crate) fn check(text: &str) -> Result<(), String> {
+    Shape::of(text).check()
+}
+
+/// Names the type of a JSON value, for an error.
+pub(crate) fn kind_of(text: &str) -> &'static str {
+    match text.trim_ascii_start().bytes().next() {
+        Some(b'n') => "null",
+        Some(b't' | b'f') => "a boolean",
+        Some(b'"') => "a string",
+        Some(b'[') => "an array",
+        Some(b'{') => "an object",
+        _ => "a number",
+    }
+}
+
+pub(crate) fn in_field(key: Option<&str>, problem: &str) -> String {
     match key {
         Some(key) => format!("in the field {}, {problem}", shown_key(key)),
         None => problem.to_owned(),
@@ -104,51 +104,12 @@ pub(crate) fn shown_key(key: &str) -> String {
     format!("`{}{rest}`", start.escape_debug())
 }
 
-/// A part of some JSON that parsing would not preserve.
-struct Change<'a> {
-    /// The top-level key that it belongs to, with its quotes.
-    field: Option<&'a str>,
-    problem: &'static str,
-}
-
-fn find_change(text: &str) -> Option<Change<'_>> {
-    let mut keys_by_level: Vec<HashSet<String>> = Vec::new();
-    let mut field = None;
-    for token in Tokens(text) {
-        match token {
-            Token::Open => keys_by_level.push(HashSet::new()),
-            Token::Close => drop(keys_by_level.pop()),
-            Token::Key(quoted) => {
-                if keys_by_level.len() == 1 {
-                    field = Some(quoted);
-                }
-                if keys_by_level.last_mut().is_some_and(|keys| !keys.insert(unquoted(quoted))) {
-                    return Some(Change { field, problem: REPEATED_KEY });
-                }
-            }
-            Token::Number(number) if fits_integer(number) => {}
-            Token::Number(number) if is_integer(number) => {
-                return Some(Change { field, problem: INTEGER_TOO_LARGE });
-            }
-            Token::Number(number) if !fits_float(number) => {
-                return Some(Change { field, problem: TOO_PRECISE });
-            }
-            Token::Number(_) => {}
-        }
-    }
-    None
-}
-
-fn unquoted(key: &str) -> String {
-    serde_json::from_str(key).unwrap_or_else(|_| key.to_owned())
-}
-
 /// Whether parsing this valid JSON rounds a number. Unlike [`check_exact`], it accepts large floats
 /// that are written like integers, because that is how Seneca sends them.
 #[doc(hidden)]
 pub fn is_rounded(text: &str) -> bool {
     let fits = |number| fits_integer(number) || fits_float(number);
-    Tokens(text).any(|token| matches!(token, Token::Number(number) if !fits(number)))
+    Tokens::new(text).any(|token| matches!(token, Token::Number(number) if !fits(number)))
 }
 
 /// Whether text is an integer of any size in its shortest form, which `007` and `-0` are not.
@@ -211,74 +172,22 @@ pub(crate) fn problem(error: &serde_json::Error) -> String {
 pub(crate) fn is_portable(value: &impl Serialize) -> bool {
     // A value that has no JSON form is being written in another format.
     let Ok(text) = serde_json::to_string(value) else { return true };
-    let mut depth = 0;
-    for token in Tokens(&text) {
-        match token {
-            Token::Open if depth == MAX_PORTABLE_DEPTH => return false,
-            Token::Open => depth += 1,
-            Token::Close => depth -= 1,
-            Token::Key(_) | Token::Number(_) => {}
-        }
-    }
-    !is_rounded(&text)
-}
-
-/// The brackets, keys and numbers in valid JSON. Serde doesn't reveal how a number was written.
-struct Tokens<'a>(&'a str);
-
-enum Token<'a> {
-    Open,
-    Close,
-    /// Includes the quotes.
-    Key(&'a str),
-    Number(&'a str),
-}
-
-impl<'a> Iterator for Tokens<'a> {
-    type Item = Token<'a>;
-
-    fn next(&mut self) -> Option<Token<'a>> {
-        loop {
-            let first = self.0.bytes().next()?;
-            let len = match first {
-                b'"' => string_len(self.0.as_bytes())?,
-                b'-' | b'0'..=b'9' => {
-                    self.0.bytes().take_while(|byte| b"0123456789.eE+-".contains(byte)).count()
-                }
-                _ => 1,
-            };
-            let (token, rest) = self.0.split_at_checked(len)?;
-            self.0 = rest;
-            match first {
-                b'[' | b'{' => return Some(Token::Open),
-                b']' | b'}' => return Some(Token::Close),
-                b'"' if rest.trim_start().starts_with(':') => return Some(Token::Key(token)),
-                b'-' | b'0'..=b'9' => return Some(Token::Number(token)),
-                _ => {}
-            }
-        }
-    }
-}
-
-/// Returns the length of the string at the start of `json`, including its quotes.
-pub(crate) fn string_len(json: &[u8]) -> Option<usize> {
-    let mut at = 1;
-    loop {
-        at += memchr::memchr2(b'"', b'\\', json.get(at..)?)?;
-        if json[at] == b'"' {
-            return Some(at + 1);
-        }
-        at += 2;
-    }
+    Shape::of(&text).depth <= MAX_PORTABLE_DEPTH && !is_rounded(&text)
 }
 
 /// Returns the UTF-16 code unit of an escape like `\ud83d` at the start of `text`.
 pub(crate) fn utf16_unit(text: &[u8]) -> Option<u16> {
-    let digits = text.strip_prefix(b"\\u")?.get(..4)?;
-    if !digits.iter().all(u8::is_ascii_hexdigit) {
-        return None;
+    let [b'\\', b'u', a, b, c, d, ..] = *text else { return None };
+    Some(hex_digit(a)? << 12 | hex_digit(b)? << 8 | hex_digit(c)? << 4 | hex_digit(d)?)
+}
+
+fn hex_digit(byte: u8) -> Option<u16> {
+    match byte {
+        b'0'..=b'9' => Some(u16::from(byte - b'0')),
+        b'a'..=b'f' => Some(u16::from(byte - b'a' + 10)),
+        b'A'..=b'F' => Some(u16::from(byte - b'A' + 10)),
+        _ => None,
     }
-    u16::from_str_radix(str::from_utf8(digits).ok()?, 16).ok()
 }
 
 /// Replaces escapes like `\ud83d` that are half of a character with U+FFFD, and returns whether
@@ -302,17 +211,22 @@ pub fn has_lone_surrogate(json: &[u8]) -> bool {
 }
 
 fn find_lone_surrogate(json: &[u8], mut at: usize) -> Option<usize> {
-    while let Some(next) = json.get(at..).and_then(|rest| memchr::memchr(b'\\', rest)) {
-        at += next;
-        let unit = utf16_unit(&json[at..]);
-        let next_unit = json.get(at + 6..).and_then(utf16_unit);
-        match (unit, next_unit) {
+    while at < json.len() {
+        // Text in another script may be nothing but escapes.
+        if json[at] != b'\\' {
+            at += memchr::memchr(b'\\', &json[at..])?;
+        }
+        match utf16_unit(&json[at..]) {
             // A high and a low surrogate form one character.
-            (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => at += 12,
-            (Some(0xd800..=0xdfff), _) => return Some(at),
-            (Some(_), _) => at += 6,
+            Some(0xd800..=0xdbff)
+                if matches!(utf16_unit(&json[at + 6..]), Some(0xdc00..=0xdfff)) =>
+            {
+                at += 12;
+            }
+            Some(0xd800..=0xdfff) => return Some(at),
+            Some(_) => at += 6,
             // Another escape, such as `\\`.
-            (None, _) => at += 2,
+            None => at += 2,
         }
     }
     None
@@ -320,6 +234,8 @@ fn find_lone_surrogate(json: &[u8], mut at: usize) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::value::RawValue;
+
     use super::*;
 
     #[test]

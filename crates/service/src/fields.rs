@@ -1,0 +1,245 @@
+//! Reads the top-level fields of a JSON object in place. Services keep messages as text and parse
+//! only what they compare with patterns, because a parsed message can take 60 times its length.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
+
+use serde::de::{self, Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+use crate::json::keys::{HashedKey, KeyHasher, unquoted};
+use crate::json::{self, is_integer, problem};
+use crate::pattern::compare::{Compared, STRUCTURE, as_text};
+
+/// The maximum number of keys in an object, not counting nested objects.
+const MAX_KEYS: usize = 65_536;
+/// An error names at most this many keys of a message.
+const MAX_SHOWN_KEYS: usize = 16;
+/// An error shows no key or value that is longer than this many bytes.
+const MAX_SHOWN_BYTES: usize = 64;
+
+/// A JSON object whose values are still text.
+pub(crate) struct Fields<'a> {
+    text: &'a str,
+    index: Cow<'a, Index>,
+    pattern_keys: Option<Arc<[String]>>,
+}
+
+/// One field, as JSON.
+#[derive(Clone, Copy)]
+pub(crate) struct Field<'a> {
+    /// Includes the quotes.
+    pub(crate) key: &'a str,
+    pub(crate) value: &'a str,
+}
+
+/// Where the fields of an object are in its text.
+#[derive(Clone, Default)]
+pub(crate) struct Index {
+    spans: Vec<Span>,
+    /// Places in `spans`, which the first lookup sorts.
+    by_hash: OnceLock<Vec<HashedKey>>,
+}
+
+#[derive(Clone)]
+struct Span {
+    key: Range<usize>,
+    value: Range<usize>,
+}
+
+impl<'a> Field<'a> {
+    pub(crate) fn name(self) -> Cow<'a, str> {
+        unquoted(self.key)
+    }
+
+    /// Whether it is one of Seneca's directives, whose keys end in `$`.
+    pub(crate) fn is_directive(self) -> bool {
+        matches!(self.key.as_bytes(), [.., b'$', _] | [.., b'2', b'4', _])
+            && self.name().ends_with('$')
+    }
+}
+
+impl Index {
+    pub(crate) fn push(&mut self, key: Range<usize>, value: Range<usize>) {
+        self.spans.push(Span { key, value });
+        self.by_hash.take();
+    }
+
+    pub(crate) fn check_len(&self) -> Result<(), String> {
+        if self.spans.len() > MAX_KEYS {
+            return Err(format!("it has more than {MAX_KEYS} keys"));
+        }
+        Ok(())
+    }
+}
+
+impl<'a> Fields<'a> {
+    /// Reads an object. Its values can be parsed safely.
+    pub(crate) fn read(text: &'a str) -> Result<Fields<'a>, String> {
+        json::check(text)?;
+        Fields::read_unchecked(text)
+    }
+
+    /// Reads an object without [`json::check`]. Its values must be checked before they are parsed.
+    pub(crate) fn read_unchecked(text: &'a str) -> Result<Fields<'a>, String> {
+        match Fields::read_part(text) {
+            (fields, None) => Ok(fields),
+            (_, Some(error)) => Err(problem(&error)),
+        }
+    }
+
+    /// Reads the fields up to the first error, such as the end of truncated input.
+    pub(crate) fn read_part(text: &'a str) -> (Fields<'a>, Option<serde_json::Error>) {
+        let mut index = Index::default();
+        let mut json = serde_json::Deserializer::from_str(text);
+        let read = json.deserialize_any(IndexInto { text, index: &mut index });
+        let error = read.and_then(|()| json.end()).err();
+        (Fields { text, index: Cow::Owned(index), pattern_keys: None }, error)
+    }
+
+    /// Returns the fields of an object that has been read before.
+    pub(crate) fn indexed(text: &'a str, index: &'a Index) -> Fields<'a> {
+        Fields { text, index: Cow::Borrowed(index), pattern_keys: None }
+    }
+
+    /// Returns a value's JSON text, or `None` if it is missing or null.
+    pub(crate) fn get(&self, key: &str) -> Option<&'a str> {
+        self.value(key).filter(|value| *value != "null")
+    }
+
+    /// Returns a value's JSON text, even if it is null. If a key is repeated, the last one counts.
+    pub(crate) fn value(&self, key: &str) -> Option<&'a str> {
+        let by_hash = self.index.by_hash.get_or_init(|| self.sorted_keys());
+        let hash = KeyHasher::new().hash(key);
+        let up_to_hash = &by_hash[..by_hash.partition_point(|it| it.hash <= hash)];
+        let alike = up_to_hash.iter().rev().take_while(|it| it.hash == hash);
+        let mut fields = alike.map(|it| self.field(&self.index.spans[it.place]));
+        fields.find(|field| field.name() == key).map(|field| field.value)
+    }
+
+    /// Iterates over the fields as they are written.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Field<'a>> {
+        self.index.spans.iter().map(|span| self.field(span))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.index.spans.len()
+    }
+
+    /// Returns the message without its directives.
+    pub(crate) fn without_directives(&self) -> Cow<'a, str> {
+        if !self.iter().any(Field::is_directive) {
+            return Cow::Borrowed(self.text);
+        }
+        let mut kept = String::from("{");
+        for field in self.iter().filter(|field| !field.is_directive()) {
+            let separator = if kept.len() > 1 { "," } else { "" };
+            kept.extend([separator, field.key, ":", field.value]);
+        }
+        kept.push('}');
+        kept.into()
+    }
+
+    /// Marks all other keys as data, unless `pattern_keys` is `None`.
+    pub(crate) fn with_pattern_keys(self, pattern_keys: Option<Arc<[String]>>) -> Fields<'a> {
+        Fields { pattern_keys, ..self }
+    }
+
+    /// Describes the message for an error, without its contents.
+    pub(crate) fn shown(&self) -> String {
+        let names = BTreeSet::from_iter(self.iter().map(Field::name));
+        outline(names.into_iter(), self)
+    }
+
+    fn field(&self, span: &Span) -> Field<'a> {
+        Field { key: &self.text[span.key.clone()], value: &self.text[span.value.clone()] }
+    }
+
+    fn sorted_keys(&self) -> Vec<HashedKey> {
+        let mut hasher = KeyHasher::new();
+        let mut keys = Vec::with_capacity(self.len());
+        for (place, span) in self.index.spans.iter().enumerate() {
+            keys.push(HashedKey { hash: hasher.hash_quoted(&self.text[span.key.clone()]), place });
+        }
+        keys.sort_unstable();
+        keys
+    }
+}
+
+impl Compared for Fields<'_> {
+    fn pattern_keys(&self) -> Option<&[String]> {
+        self.pattern_keys.as_deref()
+    }
+
+    fn compared(&self, key: &str) -> Option<Cow<'_, str>> {
+        compared(self.value(key)?)
+    }
+}
+
+/// Like [`as_text`], for a value that is still JSON.
+pub(crate) fn compared(value: &str) -> Option<Cow<'_, str>> {
+    if value.starts_with(['{', '[']) {
+        return Some(STRUCTURE.into());
+    }
+    if value.starts_with('"') {
+        return Some(unquoted(value));
+    }
+    // Parsing would round an integer beyond 64 bits, which could then pass for its neighbor.
+    if is_integer(value) {
+        return Some(value.into());
+    }
+    let value = serde_json::from_str(value).ok()?;
+    Some(Cow::Owned(as_text(&value)?.into_owned()))
+}
+
+/// Describes a message for an error, as in `{role:shop,cmd:login,password:...}`. Any value may be a
+/// secret, except for `role` and `cmd`, which name the action by convention.
+pub(crate) fn outline<'k>(
+    keys: impl Iterator<Item = Cow<'k, str>>,
+    message: &impl Compared,
+) -> String {
+    let is_short = |text: &str| text.len() <= MAX_SHOWN_BYTES;
+    let keys = keys.filter(|key| is_short(key) && !key.ends_with('$') && !message.is_data(key));
+    let mut pairs = Vec::new();
+    for key in keys.take(MAX_SHOWN_KEYS) {
+        let value = if matches!(&*key, "role" | "cmd") { message.compared(&key) } else { None };
+        let value = value.as_deref().filter(|value| is_short(value)).unwrap_or("...");
+        pairs.push(format!("{}:{}", key.escape_debug(), value.escape_debug()));
+    }
+    format!("{{{}}}", pairs.join(","))
+}
+
+/// Reads an object into an index, which keeps the fields before an error.
+struct IndexInto<'i, 'a> {
+    text: &'a str,
+    index: &'i mut Index,
+}
+
+impl<'a> Visitor<'a> for IndexInto<'_, 'a> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    /// The usual error would contain an escaped copy of the whole string.
+    fn visit_str<E: de::Error>(self, _: &str) -> Result<(), E> {
+        Err(E::invalid_type(de::Unexpected::Other("string"), &self))
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut object: A) -> Result<(), A::Error> {
+        let range_of = |part: &RawValue| {
+            let start = part.get().as_ptr().addr() - self.text.as_ptr().addr();
+            start..start + part.get().len()
+        };
+        while let Some((key, value)) = object.next_entry()? {
+            self.index.push(range_of(key), range_of(value));
+            // Each key takes more memory than its text.
+            self.index.check_len().map_err(de::Error::custom)?;
+        }
+        Ok(())
+    }
+}
