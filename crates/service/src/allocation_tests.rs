@@ -50,6 +50,13 @@ fn no_part_of_a_call_becomes_a_tree() {
 }
 
 #[test]
+fn relaxed_json_does_not_become_a_tree() {
+    let text = format!("rows:[{}]", joined(|_| "{a:[[1]]}".to_owned()));
+    let used = measure(|| drop(message(&text, None).unwrap()));
+    assert!(used.bytes_max < 10 * text.len() as u64, "{used:?}");
+}
+
+#[test]
 fn refusing_data_builds_no_tree() {
     let rows = joined(|_| "[[0]]".to_owned());
     let keys = Vec::from_iter((0..100_000).map(|n| format!(r#""{n}":0"#))).join(",");

@@ -303,7 +303,7 @@ impl IntoMessage for &Value {
 
 impl IntoMessage for &str {
     fn into_message(self) -> Result<CallMessage, ActError> {
-        text::parse(self).map_err(ActError::invalid_message)?.into_message()
+        CallMessage::new(relaxed(text::to_json(self))?, Object::new())
     }
 }
 
@@ -330,8 +330,7 @@ impl<T: Serialize> IntoMessage for (&str, T) {
     fn into_message(self) -> Result<CallMessage, ActError> {
         let (pattern, data) = self;
         let data = Object::of(&data)?;
-        let pattern = text::parse(pattern).map_err(ActError::invalid_message)?;
-        CallMessage::new(Object::of(&pattern)?, data)
+        CallMessage::new(relaxed(text::to_json(pattern))?, data)
     }
 }
 
@@ -348,7 +347,7 @@ impl<T: Serialize> IntoMessage for (&str, T) {
 /// Returns [`ActError::InvalidMessage`] if the pattern or the data is invalid.
 #[doc(hidden)]
 pub fn message(pattern: &str, data: Option<&str>) -> Result<CallMessage, ActError> {
-    combine(pattern, data, text::parse)
+    combine(pattern, data, text::to_json)
 }
 
 /// Like [`message`], but for text typed by a user.
@@ -368,13 +367,13 @@ pub fn message(pattern: &str, data: Option<&str>) -> Result<CallMessage, ActErro
 /// Returns [`ActError::InvalidMessage`] if the pattern or the data is invalid.
 #[doc(hidden)]
 pub fn typed_message(pattern: &str, data: Option<&str>) -> Result<CallMessage, ActError> {
-    combine(pattern, data, text::parse_typed)
+    combine(pattern, data, text::typed_to_json)
 }
 
 fn combine(
     pattern: &str,
     data: Option<&str>,
-    parse_relaxed: fn(&str) -> Result<Message, String>,
+    to_json: fn(&str) -> Result<String, String>,
 ) -> Result<CallMessage, ActError> {
     let data = match data.map_or_else(|| Ok(Object::new()), Object::read) {
         Ok(data) => data,
@@ -385,9 +384,7 @@ fn combine(
     };
     let pattern = match Object::read(pattern) {
         Ok(pattern) => pattern,
-        Err(Refusal::NotJson(_)) => {
-            Object::of(&parse_relaxed(pattern).map_err(ActError::invalid_message)?)?
-        }
+        Err(Refusal::NotJson(_)) => relaxed(to_json(pattern))?,
         Err(Refusal::Invalid(problem)) => return Err(ActError::invalid_message(problem)),
     };
     CallMessage::new(pattern, data)
@@ -408,10 +405,11 @@ pub(crate) fn wrong_kind(name: &str, expected: &str, value: &str) -> ActError {
     ActError::invalid_message(format!("{name} must be {expected}, not {}", kind_of(value)))
 }
 
+fn relaxed(converted: Result<String, String>) -> Result<Object, ActError> {
+    Object::copy_of(&converted.map_err(ActError::invalid_message)?)
+}
+
 fn parsed(object: &Object) -> Message {
-    match json::parse(object.as_str()) {
-        Ok(Value::Object(fields)) => fields,
-        // It was checked when the message was made.
-        _ => Message::new(),
-    }
+    // It was checked when the message was made.
+    json::parse_object(object.as_str()).unwrap_or_default()
 }

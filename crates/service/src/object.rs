@@ -58,7 +58,7 @@ impl Object {
         Object::checked(&text, Fields::read_unchecked(&text), shape).map_err(invalid)
     }
 
-    /// Copies the fields of an object that may have whitespace or repeated keys.
+    /// Copies an object whose keys and numbers are taken as they are.
     pub(crate) fn copy_of(text: &str) -> Result<Object, ActError> {
         Object::checked(text, Fields::read_unchecked(text), Shape::of(text)).map_err(invalid)
     }

@@ -13,6 +13,7 @@ pub(crate) mod tokens;
 use grapevine_cluster::support::{Transcoded, fits_float, hide_value};
 use serde::de::DeserializeSeed;
 use serde::{Deserialize, Serialize};
+use serde_json::Map;
 
 use crate::json::changes::{Numbers, scan};
 use crate::json::tokens::{Shape, Token, Tokens};
@@ -43,6 +44,14 @@ pub fn parse(text: impl AsRef<[u8]>) -> serde_json::Result<serde_json::Value> {
     let mut text = text.as_ref().to_vec();
     replace_lone_surrogates(&mut text);
     serde_json::to_value(read(&text)?)
+}
+
+/// Like [`parse`], for text that is known to be an object.
+pub(crate) fn parse_object(text: &str) -> serde_json::Result<Map<String, serde_json::Value>> {
+    match parse(text)? {
+        serde_json::Value::Object(fields) => Ok(fields),
+        _ => Err(serde::de::Error::custom("expected an object")),
+    }
 }
 
 fn read(text: &[u8]) -> serde_json::Result<Transcoded> {

@@ -6,12 +6,14 @@
 //! `a:b:1`, comments, text that begins with a backtick, duplicate keys, lists at the top level, and
 //! numbers like `0xff` or `1.10`; see [`words`].
 
-use std::fmt;
+use std::collections::BTreeSet;
+use std::fmt::{self, Write};
 
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
 use crate::json;
+use crate::json::meaning::validate;
 use crate::pattern::words::{self, ReadWord};
 
 /// The maximum input length: 1 MiB.
@@ -19,72 +21,95 @@ pub(crate) const MAX_TEXT_BYTES: usize = 1 << 20;
 /// The maximum nesting of objects and lists.
 pub(crate) const MAX_DEPTH: usize = 64;
 
-/// Parses an object, with or without the outer braces. Empty text is an empty object, and a key
-/// without a value is null. Errors begin with their position in characters, counted from 1.
-pub(crate) fn parse(text: &str) -> Result<Map<String, Value>, String> {
-    parse_at_most(text, usize::MAX)
+/// Converts an object, with or without the outer braces, to one line of strict JSON. Empty text is
+/// an empty object, and a key without a value is null. Errors begin with their position in
+/// characters, counted from 1.
+pub(crate) fn to_json(text: &str) -> Result<String, String> {
+    convert_at_most(text, usize::MAX)
 }
 
-/// Like [`parse`], but gives up after this many values, including nested ones.
-pub(crate) fn parse_at_most(text: &str, values: usize) -> Result<Map<String, Value>, String> {
-    if serde_json::from_str::<IgnoredAny>(text).is_err() {
-        return parse_with(text, values, words::exact, words::like_seneca);
+/// Like [`to_json`], for an object on a command line, where `1.10` and `007` are text; see
+/// [`json::parse_typed`]. Strict JSON keeps its meaning.
+pub(crate) fn typed_to_json(text: &str) -> Result<String, String> {
+    if validate(text).is_ok() {
+        return to_json(text);
     }
-    // In strict JSON, `1.10` can only be a number.
-    let object = parse_like_seneca(text, values)?;
-    json::check_fields(text)?;
-    Ok(object)
+    convert(text, usize::MAX, words::typed, |word| Ok(json::parse_typed(word)))
+}
+
+/// Parses what [`to_json`] accepts, but gives up after this many values, including nested ones.
+pub(crate) fn parse_at_most(text: &str, values: usize) -> Result<Map<String, Value>, String> {
+    parsed(convert_at_most(text, values))
 }
 
 /// Like [`parse_at_most`], for a pattern that a member has written.
 pub(crate) fn parse_canonical(text: &str, values: usize) -> Result<Map<String, Value>, String> {
     parse_at_most(text, values)
-        .or_else(|_| parse_with(text, values, words::canonical, words::like_seneca))
+        .or_else(|_| parsed(convert(text, values, words::canonical, words::like_seneca)))
 }
 
 /// Like [`parse_at_most`], but accepts a number however it is written.
 pub(crate) fn parse_like_seneca(text: &str, values: usize) -> Result<Map<String, Value>, String> {
-    parse_with(text, values, words::like_seneca, words::like_seneca)
+    parsed(convert(text, values, words::like_seneca, words::like_seneca))
 }
 
-/// Parses an object on a command line, where `1.10` and `007` are text; see
-/// [`json::parse_typed`]. Strict JSON keeps its meaning.
+/// Parses what [`typed_to_json`] accepts.
 pub(crate) fn parse_typed(text: &str) -> Result<Map<String, Value>, String> {
-    if json::parse(text).is_ok() {
-        return parse(text);
-    }
-    parse_with(text, usize::MAX, words::typed, |word| Ok(json::parse_typed(word)))
+    parsed(typed_to_json(text))
 }
 
-fn parse_with(
+fn parsed(converted: Result<String, String>) -> Result<Map<String, Value>, String> {
+    json::parse_object(&converted?).map_err(|error| json::problem(&error))
+}
+
+fn is_strict(text: &str) -> bool {
+    serde_json::from_str::<IgnoredAny>(text).is_ok()
+}
+
+fn convert_at_most(text: &str, values: usize) -> Result<String, String> {
+    if !is_strict(text) {
+        return convert(text, values, words::exact, words::like_seneca);
+    }
+    // In strict JSON, `1.10` can only be a number.
+    let object = convert(text, values, words::like_seneca, words::like_seneca)?;
+    json::check_fields(text)?;
+    Ok(object)
+}
+
+fn convert(
     text: &str,
     room: usize,
     read_word: ReadWord,
     read_option: ReadWord,
-) -> Result<Map<String, Value>, String> {
+) -> Result<String, String> {
+    let json = String::new();
     let mut parser =
-        Parser { text, at: 0, depth: 0, room, read_word, read_option, is_in_option: false };
+        Parser { text, json, at: 0, depth: 0, room, read_word, read_option, is_in_option: false };
     if text.len() > MAX_TEXT_BYTES {
         return parser
             .fail(format!("it is {} bytes long (the limit is {MAX_TEXT_BYTES})", text.len()));
     }
     parser.skip_space();
-    let object = if parser.takes('{') { parser.object()? } else { parser.pairs()? };
+    if parser.takes('{') {
+        parser.object()?;
+    } else {
+        parser.pairs()?;
+    }
     parser.skip_space();
     match parser.peek() {
-        None => Ok(object),
+        None => Ok(parser.json),
         Some(c) => {
             parser.fail(format!("unexpected `{}` after the end of the object", c.escape_debug()))
         }
     }
 }
 
-/// Writes a key in a form that [`parse`] reads back.
+/// Writes a key in a form that [`to_json`] reads back.
 pub(crate) fn write_key(f: &mut impl fmt::Write, key: &str) -> fmt::Result {
     if is_plain(key) { f.write_str(key) } else { write_quoted(f, key) }
 }
 
-/// Writes a value in a form that [`parse`] reads back. Only its text is preserved, not its type.
+/// Writes a value in a form that [`to_json`] reads back. Only its text is preserved, not its type.
 pub(crate) fn write_value(f: &mut impl fmt::Write, text: &str) -> fmt::Result {
     // The Seneca plugin parses these patterns too.
     if is_plain(text) && words::survives_seneca(text) {
@@ -128,6 +153,8 @@ fn why_not_plain(text: &str) -> Option<&'static str> {
 
 struct Parser<'t> {
     text: &'t str,
+    /// What has been read so far, as strict JSON.
+    json: String,
     /// The position in bytes.
     at: usize,
     depth: usize,
@@ -141,24 +168,22 @@ struct Parser<'t> {
 
 impl<'t> Parser<'t> {
     /// Parses the rest of an object, after its opening brace.
-    fn object(&mut self) -> Result<Map<String, Value>, String> {
+    fn object(&mut self) -> Result<(), String> {
         let opening = self.at - 1;
-        let pairs = self.pairs()?;
-        if self.takes('}') {
-            Ok(pairs)
-        } else {
-            self.fail_at(opening, "this brace is never closed")
-        }
+        self.pairs()?;
+        if self.takes('}') { Ok(()) } else { self.fail_at(opening, "this brace is never closed") }
     }
 
     /// Parses pairs up to a closing brace or the end.
-    fn pairs(&mut self) -> Result<Map<String, Value>, String> {
-        let mut pairs = Map::new();
+    fn pairs(&mut self) -> Result<(), String> {
+        let mut keys = BTreeSet::new();
+        self.json.push('{');
         loop {
             self.skip_space();
             let start = self.at;
             if matches!(self.peek(), None | Some('}')) {
-                return Ok(pairs);
+                self.close('}');
+                return Ok(());
             }
             let key = self.key()?;
             if self.depth == 0 {
@@ -169,32 +194,35 @@ impl<'t> Parser<'t> {
                 return self.fail("a key must be followed by a colon and its value");
             }
             self.skip_space();
-            let value = if matches!(self.peek(), None | Some(',' | '}')) {
-                Value::Null
+            self.write(&key.as_str().into());
+            self.json.push(':');
+            if matches!(self.peek(), None | Some(',' | '}')) {
+                self.write(&Value::Null);
             } else {
-                self.value()?
-            };
-            if pairs.contains_key(&key) {
+                self.value()?;
+            }
+            if keys.contains(&key) {
                 return self.fail_at(start, format!("duplicate key `{}`", key.escape_debug()));
             }
-            pairs.insert(key, value);
+            keys.insert(key);
             self.separator('}')?;
         }
     }
 
     /// Parses the rest of a list, after its opening bracket.
-    fn list(&mut self) -> Result<Vec<Value>, String> {
+    fn list(&mut self) -> Result<(), String> {
         let opening = self.at - 1;
-        let mut list = Vec::new();
+        self.json.push('[');
         loop {
             self.skip_space();
             if self.takes(']') {
-                return Ok(list);
+                self.close(']');
+                return Ok(());
             }
             if self.peek().is_none() {
                 return self.fail_at(opening, "this bracket is never closed");
             }
-            list.push(self.value()?);
+            self.value()?;
             self.separator(']')?;
         }
     }
@@ -203,6 +231,7 @@ impl<'t> Parser<'t> {
     fn separator(&mut self, closing: char) -> Result<(), String> {
         let Some(room) = self.room.checked_sub(1) else { return self.fail("too many values") };
         self.room = room;
+        self.json.push(',');
         let end = self.at;
         self.skip_space();
         if self.takes(',') {
@@ -228,24 +257,36 @@ impl<'t> Parser<'t> {
         }
     }
 
-    fn value(&mut self) -> Result<Value, String> {
-        match self.peek() {
-            Some(quote @ ('"' | '\'')) => self.quoted(quote).map(Value::String),
-            Some('{') => self.nested(|parser| parser.object().map(Value::Object)),
-            Some('[') => self.nested(|parser| parser.list().map(Value::Array)),
+    fn value(&mut self) -> Result<(), String> {
+        let scalar = match self.peek() {
+            Some(quote @ ('"' | '\'')) => Value::String(self.quoted(quote)?),
+            Some('{') => return self.nested(Parser::object),
+            Some('[') => return self.nested(Parser::list),
             _ => {
                 let start = self.at;
                 let text = self.plain("a value")?;
                 let read = if self.is_in_option { self.read_option } else { self.read_word };
-                read(text).or_else(|problem| self.fail_at(start, problem))
+                read(text).or_else(|problem| self.fail_at(start, problem))?
             }
-        }
+        };
+        self.write(&scalar);
+        Ok(())
     }
 
-    fn nested(
-        &mut self,
-        read: impl Fn(&mut Self) -> Result<Value, String>,
-    ) -> Result<Value, String> {
+    fn write(&mut self, scalar: &Value) {
+        // Writing to a string does not fail.
+        let _ = write!(self.json, "{scalar}");
+    }
+
+    /// Ends a list or an object, whose last item has been written with a comma.
+    fn close(&mut self, bracket: char) {
+        if self.json.ends_with(',') {
+            self.json.pop();
+        }
+        self.json.push(bracket);
+    }
+
+    fn nested(&mut self, read: fn(&mut Self) -> Result<(), String>) -> Result<(), String> {
         if self.depth == MAX_DEPTH {
             return self.fail(format!("objects and lists are nested more than {MAX_DEPTH} deep"));
         }

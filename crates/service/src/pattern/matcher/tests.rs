@@ -8,7 +8,7 @@ use crate::pattern::IntoPattern;
 use crate::pattern::text;
 
 fn message(text: &str) -> Map<String, Value> {
-    text::parse(text).unwrap()
+    text::parse_at_most(text, usize::MAX).unwrap()
 }
 
 fn matcher(patterns: &[&str]) -> Matcher<String> {

@@ -4,6 +4,10 @@ use serde_json::json;
 use super::*;
 use crate::pattern::compare::as_text;
 
+fn parse(text: &str) -> Result<Map<String, Value>, String> {
+    parse_at_most(text, usize::MAX)
+}
+
 fn refused(text: &str) -> String {
     parse(text).unwrap_err().to_string()
 }
