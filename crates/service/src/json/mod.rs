@@ -225,6 +225,12 @@ fn find_lone_surrogate(json: &[u8], mut at: usize) -> Option<usize> {
         if json[at] != b'\\' {
             at += memchr::memchr(b'\\', &json[at..])?;
         }
+        let is_unit = at + 2 < json.len() && json[at + 1] == b'u';
+        // Every surrogate begins with this digit, so the others needn't be decoded.
+        if is_unit && !matches!(json[at + 2], b'd' | b'D') {
+            at += 6;
+            continue;
+        }
         match utf16_unit(&json[at..]) {
             // A high and a low surrogate form one character.
             Some(0xd800..=0xdbff)
