@@ -49,7 +49,7 @@ pub extern "C-unwind" fn gv_next_call(calls: *mut gv_calls, timeout: c_int) -> *
     wait(timeout, ("call", null_mut()), |step| {
         let calls = borrow(calls)?;
         received(calls.recv_timeout(poll(&calls, step)?), |call| {
-            let custom = serde_json::Value::Object(call.context.custom()).to_string();
+            let custom = call.context.custom_json().unwrap_or("{}").to_owned();
             one(&call, |call, texts| gv_call {
                 id: call.context.id(),
                 message: texts.put(call.message.get()),
