@@ -10,10 +10,13 @@ use std::time::Duration;
 
 use grapevine_cluster::support::unless_closed;
 use grapevine_service::json;
-use serde::de::{DeserializeOwned, IgnoredAny};
-use serde_json::{Map, Value};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::failure::Failure;
+use crate::json_text::{self, Object};
 use crate::lines::{Line, Lines, has_hung_up};
 use crate::place;
 
@@ -35,6 +38,27 @@ pub struct Client {
     lines: Lines<UnixStream>,
 }
 
+/// A field of a request, as JSON on one line.
+#[derive(Clone)]
+pub struct Field(pub String);
+
+impl Field {
+    pub fn of(value: &impl Serialize) -> Field {
+        Field(serde_json::to_string(value).unwrap_or_default())
+    }
+
+    /// A list of these pieces of JSON.
+    pub fn list(items: &[String]) -> Field {
+        Field(format!("[{}]", items.join(",")))
+    }
+}
+
+impl<T: Into<Value>> From<T> for Field {
+    fn from(value: T) -> Field {
+        Field(value.into().to_string())
+    }
+}
+
 impl Client {
     /// Connects to the agent with this control socket, or with the default one.
     pub fn connect(control: Option<&Path>) -> Result<Client, Failure> {
@@ -51,37 +75,30 @@ impl Client {
 
     /// Sends a request, and returns the reply's fields without the ID. An error reply becomes a
     /// `Failure`.
-    pub fn request(
-        &mut self,
-        name: &str,
-        fields: &[(&str, Value)],
-    ) -> Result<Map<String, Value>, Failure> {
+    pub fn request(&mut self, name: &str, fields: &[(&str, Field)]) -> Result<Object, Failure> {
         accepted(self.exchange(name, fields)?)
     }
 
     /// Sends a request, and returns the reply, which may contain an error.
-    pub fn exchange(
-        &mut self,
-        name: &str,
-        fields: &[(&str, Value)],
-    ) -> Result<Map<String, Value>, Failure> {
-        let mut request: Map<String, Value> = fields
-            .iter()
-            .filter(|(field, value)| !value.is_null() || *field == "value")
-            .map(|(field, value)| ((*field).to_owned(), value.clone()))
-            .collect();
-        request.insert("do".to_owned(), name.into());
-        self.exchange_text(&(Value::Object(request).to_string() + "\n"))
+    pub fn exchange(&mut self, name: &str, fields: &[(&str, Field)]) -> Result<Object, Failure> {
+        // The name comes first, because the agent reads only the start of a line that is too long.
+        let mut request = format!(r#"{{"do":"{name}""#);
+        for (field, Field(json)) in fields {
+            if json != "null" || *field == "value" {
+                request.extend([",\"", field, "\":", json]);
+            }
+        }
+        self.exchange_text(&(request + "}\n"))
     }
 
     /// Like `exchange`, for a request that is already a line.
-    pub fn exchange_text(&mut self, text: &str) -> Result<Map<String, Value>, Failure> {
+    pub fn exchange_text(&mut self, text: &str) -> Result<Object, Failure> {
         self.send(text)?;
         loop {
             let mut reply = self.line()?.ok_or_else(|| self.gone())?;
             // A later agent may send events that nobody has asked for.
-            if !reply.contains_key("event") {
-                reply.shift_remove("id");
+            if !reply.has("event") {
+                reply.remove("id");
                 return Ok(reply);
             }
         }
@@ -125,6 +142,11 @@ impl Client {
         self.lines.has_buffered_input()
     }
 
+    /// Whether [`Client::line`] would return without waiting.
+    pub fn has_buffered_line(&self) -> bool {
+        self.lines.has_buffered_line()
+    }
+
     /// Removes the read timeout.
     pub fn remove_timeout(&mut self) -> Result<(), Failure> {
         unless_closed(self.stream.set_read_timeout(None)).map_err(|error| self.broken(&error))
@@ -137,7 +159,7 @@ impl Client {
     }
 
     /// Returns the next line, or `None` if the agent has closed the connection.
-    pub fn line(&mut self) -> Result<Option<Map<String, Value>>, Failure> {
+    pub fn line(&mut self) -> Result<Option<Object>, Failure> {
         let path = self.path.display();
         let foreign = |why: String| {
             Failure::Failed(format!(
@@ -145,19 +167,11 @@ impl Client {
             ))
         };
         match self.lines.next() {
-            Ok(Some(Line::Bytes(bytes))) => match json::parse(&*bytes) {
-                Ok(line)
-                    if line.get("result").is_some()
-                        && str::from_utf8(bytes).is_ok_and(json::is_rounded) =>
-                {
-                    Err(unprintable("a number would be rounded"))
+            Ok(Some(Line::Bytes(bytes))) => match json::from_slice::<&RawValue>(bytes) {
+                Ok(line) if line.get().starts_with('{') => {
+                    with_compact_outcome(Object::of(line.get())).map(Some)
                 }
-                Ok(Value::Object(line)) => Ok(Some(line)),
                 Ok(_) => Err(foreign("a line is not an object".to_owned())),
-                // The agent passes the result of a call on as it is.
-                Err(error) if serde_json::from_slice::<IgnoredAny>(bytes).is_ok() => {
-                    Err(unprintable(&error.to_string()))
-                }
                 Err(error) => Err(foreign(error.to_string())),
             },
             Ok(Some(Line::TooLong { .. })) => Err(Failure::Failed(format!(
@@ -193,19 +207,16 @@ impl AsFd for Client {
 }
 
 /// Turns an error reply into a `Failure`.
-pub fn accepted(reply: Map<String, Value>) -> Result<Map<String, Value>, Failure> {
-    match reply.get("error") {
-        Some(error) => Err(refused(error)),
+pub fn accepted(reply: Object) -> Result<Object, Failure> {
+    match reply.object("error") {
+        Some(error) => Err(refused(&error)),
         None => Ok(reply),
     }
 }
 
 /// Reads one field of a reply.
-pub fn field_of<T: DeserializeOwned>(
-    mut reply: Map<String, Value>,
-    field: &str,
-) -> Result<T, Failure> {
-    serde_json::from_value(reply.remove(field).unwrap_or_default()).map_err(|error| {
+pub fn field_of<T: DeserializeOwned>(reply: Object, field: &str) -> Result<T, Failure> {
+    serde_json::from_str(reply.json(field).unwrap_or("null")).map_err(|error| {
         Failure::Failed(format!(
             "cannot read `{field}` in the agent's reply ({error}); check that the agent and the \
              CLI are the same version"
@@ -214,10 +225,23 @@ pub fn field_of<T: DeserializeOwned>(
 }
 
 /// Converts the error in a reply.
-pub fn refused(error: &Value) -> Failure {
-    let message = error["message"].as_str().unwrap_or_default().to_owned();
-    let is_temporary = TEMPORARY.iter().any(|code| error["code"] == *code);
+pub fn refused(error: &Object) -> Failure {
+    let message = error.text("message").unwrap_or_default();
+    let is_temporary = TEMPORARY.iter().any(|code| error.get("code") == *code);
     if is_temporary { Failure::Failed(message) } else { Failure::Refused(message) }
+}
+
+/// Gives the outcome of a call the form of other output, because the agent passes it on as it is.
+fn with_compact_outcome(mut line: Object) -> Result<Object, Failure> {
+    if line.json("result").is_some_and(json::is_rounded) {
+        return Err(unprintable("a number would be rounded"));
+    }
+    for field in ["result", "answers", "error"] {
+        if let Some(compact) = line.json(field).map(json_text::compact) {
+            line.insert(field, compact.map_err(|error| unprintable(&error.to_string()))?);
+        }
+    }
+    Ok(line)
 }
 
 fn unprintable(why: &str) -> Failure {

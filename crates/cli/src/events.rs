@@ -37,13 +37,25 @@ impl Events {
                 Some((events, Err(TryRecvError::Empty))) => signals.push(events.readable()),
             }
             match self.of_node.try_recv() {
-                Ok(event @ Event::Stopped { .. }) => *self.last.lock() = Some(event),
-                Ok(event) => return Some(EventLine::of_node(event)),
+                Ok(event) => {
+                    if let Some(event) = self.unless_last(event) {
+                        return Some(event);
+                    }
+                }
                 Err(TryRecvError::Disconnected) => return self.after_the_node(),
                 Err(TryRecvError::Empty) => wait_for_any(&signals),
             }
         }
         None
+    }
+
+    /// Returns the next event if one is queued, but leaves the end of the stream to [`Events::next`].
+    pub fn try_next(&self) -> Option<EventLine> {
+        let of_service = self.of_services.as_ref().and_then(|events| events.try_recv().ok());
+        if let Some(event) = of_service.and_then(EventLine::of_service) {
+            return Some(event);
+        }
+        self.unless_last(self.of_node.try_recv().ok()?)
     }
 
     /// Returns the events that are queued now.
@@ -54,6 +66,15 @@ impl Events {
             .filter_map(EventLine::of_service)
             .chain(of_node.map(EventLine::of_node))
             .collect()
+    }
+
+    /// Holds back the node's `Stopped` event.
+    fn unless_last(&self, event: Event) -> Option<EventLine> {
+        if let Event::Stopped { .. } = event {
+            *self.last.lock() = Some(event);
+            return None;
+        }
+        Some(EventLine::of_node(event))
     }
 
     /// Returns the remaining service events, and then `Stopped`.

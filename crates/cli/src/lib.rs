@@ -15,6 +15,7 @@
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
 // The lowest layer comes first. Each module uses only those before it; a test checks that.
+mod json_text;
 mod plain;
 mod logging;
 mod failure;

@@ -7,10 +7,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use zeroize::Zeroize;
+use zeroize::zeroize_bytes;
 
 /// The read size, which is large enough to bypass the standard input buffer.
 const BUFFER_BYTES: usize = 8 << 10;
+/// Lines that are ready at the same time are written together, until they add up to this size.
+const BATCH_BYTES: usize = 32 << 10;
 
 /// Reads lines, skipping any that are too long. A line may contain encryption keys, so its memory
 /// is overwritten before the next line is read.
@@ -49,6 +51,11 @@ impl<R: Read> Lines<R> {
         !self.unused.is_empty()
     }
 
+    /// Whether all of the next line has already been read.
+    pub fn has_buffered_line(&self) -> bool {
+        memchr::memchr(b'\n', &self.buffer[self.unused.clone()]).is_some()
+    }
+
     /// Like [`Lines::next`], but also skips the line if `has_room` refuses its length so far.
     pub fn next_within(
         &mut self,
@@ -70,7 +77,7 @@ impl<R: Read> Lines<R> {
             }
             any = true;
             let chunk = &mut self.buffer[self.unused.clone()];
-            let end = chunk.iter().position(|byte| *byte == b'\n');
+            let end = memchr::memchr(b'\n', chunk);
             let part = &mut chunk[..end.unwrap_or(self.unused.len())];
             if !too_long {
                 append(&mut self.line, part);
@@ -80,7 +87,7 @@ impl<R: Read> Lines<R> {
                 }
             }
             self.unused.start += part.len() + usize::from(end.is_some());
-            part.zeroize();
+            zeroize_bytes(part);
             if end.is_some() {
                 break;
             }
@@ -96,13 +103,13 @@ impl<R: Read> Lines<R> {
 impl<R> Drop for Lines<R> {
     fn drop(&mut self) {
         wipe(&mut self.line);
-        self.buffer.zeroize();
+        zeroize_bytes(&mut self.buffer);
     }
 }
 
 /// Overwrites a line. Memory beyond its end was overwritten before.
 fn wipe(line: &mut Vec<u8>) {
-    line.as_mut_slice().zeroize();
+    zeroize_bytes(line);
     line.clear();
 }
 
@@ -136,6 +143,29 @@ impl Writer {
     /// Writes a line, which must include its newline.
     pub fn write(&self, line: &str) -> io::Result<()> {
         self.write_releasing(line, ())
+    }
+
+    /// Writes lines in batches. Other threads can write between two batches.
+    pub fn write_all(&self, lines: impl Iterator<Item = String>) -> io::Result<()> {
+        let mut lines = lines.fuse();
+        while let Some(first) = lines.next() {
+            self.write_batch(first, &mut lines)?;
+        }
+        Ok(())
+    }
+
+    /// Writes a line together with as many of the following ones as make a batch.
+    pub fn write_batch(
+        &self,
+        mut batch: String,
+        mut following: impl Iterator<Item = String>,
+    ) -> io::Result<()> {
+        while batch.len() < BATCH_BYTES
+            && let Some(line) = following.next()
+        {
+            batch += &line;
+        }
+        self.write(&batch)
     }
 
     /// Writes a line, and drops `held` when it is this line's turn: after waiting for a slow

@@ -4,34 +4,37 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::Value;
 
+use crate::json_text::Object;
+
 /// Formats an event of the line protocol as one line.
-pub fn event(event: &Value) -> String {
-    let text = |field: &str| event[field].as_str().map(printable);
-    let number = |field: &str| event[field].as_u64();
+pub fn event(event: &Object) -> String {
+    let text = |field: &str| event.text(field).as_deref().map(printable);
+    let number = |field: &str| event.get(field).as_u64();
     let mut parts = Vec::new();
     parts.extend(match (text("name"), text("peer")) {
         (Some(name), Some(peer)) if name != peer => Some(format!("{name} ({peer})")),
         (_, peer) => peer,
     });
-    match (text("key"), event.get("value")) {
+    match (text("key"), event.json("value")) {
         (Some(key), None) => parts.push(key),
         (Some(key), Some(value)) => {
-            parts.push(format!("{key} = {}", printable_json(value.to_string())))
+            parts.push(format!("{key} = {}", printable_json(value.to_owned())))
         }
         (None, _) => {}
     }
     // A removed entry is the one that was last reported, so it doesn't say who removed it.
-    if event["change"] != "removed" {
-        let write = event["writer"].as_str().zip(number("written_ms"));
-        parts.extend(write.map(|(writer, written_ms)| origin(writer, written_ms)));
+    if event.get("change") != "removed" {
+        let write = event.text("writer").zip(number("written_ms"));
+        parts.extend(write.map(|(writer, written_ms)| origin(&writer, written_ms)));
         let ttl = number("ttl_ms").map(Duration::from_millis);
         parts.extend(ttl.map(|ttl| format!("for {}", duration(ttl))));
     }
     parts.extend(
         number("duration_ms").map(|ms| format!("for {}", duration(Duration::from_millis(ms)))),
     );
-    parts.extend(event["phi"].as_f64().map(|phi| format!("phi {phi:.1}")));
-    let patterns = event["patterns"].as_array();
+    parts.extend(event.get("phi").as_f64().map(|phi| format!("phi {phi:.1}")));
+    let patterns = event.get("patterns");
+    let patterns = patterns.as_array();
     let at = if patterns.is_some() { "at" } else { "from" };
     parts.extend(text("addr").map(|addr| format!("{at} {addr}")));
     parts.extend(patterns.into_iter().flatten().filter_map(Value::as_str).map(printable));
@@ -73,18 +76,25 @@ pub fn printable(text: &str) -> String {
 /// Escapes terminal control characters in JSON, keeping it valid and on one line. Outside strings,
 /// they can only be whitespace.
 pub fn printable_json(json: String) -> String {
-    if !json.contains(acts) {
-        return json;
-    }
-    let mut shown = String::with_capacity(json.len());
-    for c in json.chars() {
+    // Each such character that valid JSON can contain starts with one of these bytes.
+    const STARTS: [[u8; 3]; 3] = [*b"\t\n\r", [0x7f, 0xc2, 0xd8], [0xe2; 3]];
+    STARTS.into_iter().fold(json, escape_in_json)
+}
+
+/// Escapes the control characters that start with one of these bytes.
+fn escape_in_json(json: String, [first, second, third]: [u8; 3]) -> String {
+    let mut shown = String::new();
+    let mut copied = 0;
+    for at in memchr::memchr3_iter(first, second, third, json.as_bytes()) {
+        let Some(c) = json[at..].chars().next().filter(|c| acts(*c)) else { continue };
+        shown.push_str(&json[copied..at]);
+        copied = at + c.len_utf8();
         match c {
             '\t' | '\n' | '\r' => shown.push(' '),
-            c if acts(c) => shown.push_str(&format!("\\u{:04x}", u32::from(c))),
-            c => shown.push(c),
+            c => shown.push_str(&format!("\\u{:04x}", u32::from(c))),
         }
     }
-    shown
+    if copied == 0 { json } else { shown + &json[copied..] }
 }
 
 /// Whether a character is a control character, ends a line, or changes the direction of text.
@@ -156,6 +166,7 @@ mod tests {
 
     #[test]
     fn events_are_formatted_as_lines() {
+        let event = |line: &Value| event(&line.clone().into());
         let update = json!({
             "event": "update", "peer": "127.0.0.1:1", "key": "a", "value": {"x": 1}, "ttl_ms": 1500
         });
@@ -195,6 +206,14 @@ mod tests {
             printable_json("{\n\t\"a\":\r\n [1,\t2]\u{20}}".to_owned()),
             "{  \"a\":   [1, 2] }"
         );
+    }
+
+    #[test]
+    fn no_control_character_is_left_in_json() {
+        let all = Value::from(String::from_iter('\0'..=char::MAX));
+        let shown = printable_json(all.to_string());
+        assert!(!shown.contains(acts));
+        assert_eq!(serde_json::from_str::<Value>(&shown).unwrap(), all);
     }
 
     #[test]

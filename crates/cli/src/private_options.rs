@@ -5,9 +5,12 @@ use std::ffi::OsString;
 use std::io::{self, BufRead};
 
 use crate::failure::Failure;
+use crate::json_text;
 
 const OPTION: &str = "--options-from-stdin";
 const MAX_BYTES: u64 = 64 << 20;
+/// Each option takes memory for parsing, however short it is.
+const MAX_OPTIONS: usize = 1 << 20;
 
 /// Replaces the option, if it is there, with the JSON list on the first line of standard input.
 /// The lines after it are left for `--stdio`.
@@ -27,6 +30,10 @@ fn read(input: impl BufRead) -> Result<Vec<String>, String> {
     input.take(MAX_BYTES + 1).read_until(b'\n', &mut line).map_err(|error| error.to_string())?;
     if line.len() as u64 > MAX_BYTES {
         return Err("the options are over 64 MiB long; set some keys after the start".to_owned());
+    }
+    let text = str::from_utf8(&line).unwrap_or_default().trim();
+    if json_text::items(text).nth(MAX_OPTIONS).is_some() {
+        return Err(format!("there are over {MAX_OPTIONS} options; set some keys after the start"));
     }
     // The parser's message could quote a secret.
     serde_json::from_slice(&line)
@@ -51,5 +58,7 @@ mod tests {
             assert!(problem.contains("JSON list") && !problem.contains("secret"), "{problem}");
         }
         assert!(read(io::BufReader::new(io::repeat(b' '))).unwrap_err().contains("64 MiB"));
+        let many = format!("[{}\"\"]", "\"\",".repeat(MAX_OPTIONS));
+        assert!(read(many.as_bytes()).unwrap_err().contains("1048576 options"));
     }
 }

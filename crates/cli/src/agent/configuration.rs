@@ -27,7 +27,11 @@ use crate::failure::Failure;
 use crate::input;
 use crate::logging;
 
-const MAX_FILE_MIB: u64 = 256;
+/// Twice the default limit on a member's map.
+const MAX_FILE_MIB: u64 = 128;
+/// The parser's memory depends on the number of tokens more than on the size. A line like
+/// `key = 1` has six.
+const MAX_FILE_TOKENS: usize = 1 << 22;
 /// The lists whose entries are independent of each other, so that all sources add to them.
 const MERGED: [&str; 3] = ["set", "serve", "client"];
 /// Settings that only describe the node, and are common names for keys.
@@ -204,9 +208,10 @@ impl Configuration {
 fn merge(id: &'static str, given: &ArgMatches, file: &mut File) -> Result<Vec<OsString>, Failure> {
     let is_option = given.value_source(id) == Some(ValueSource::CommandLine);
     let options = given.get_many::<String>(id).into_iter().flatten().filter(|_| is_option);
-    let mut taken: Vec<Pattern> = options.filter_map(|text| pattern_of(id, text)).collect();
-    let is_free =
-        |taken: &[Pattern], text: &str| pattern_of(id, text).is_none_or(|it| !taken.contains(&it));
+    let mut taken: BTreeSet<Pattern> = options.filter_map(|text| pattern_of(id, text)).collect();
+    let is_free = |taken: &BTreeSet<Pattern>, text: &str| {
+        pattern_of(id, text).is_none_or(|it| !taken.contains(&it))
+    };
 
     let variable = read_variable(id)?.unwrap_or_default();
     let separator = Settings::all().find(|it| it.name == id).and_then(|it| it.separator());
@@ -261,7 +266,14 @@ impl File {
         let text = text.map_err(|error| {
             Failure::Usage(format!("--config: cannot read {}: {error}", file.path))
         })?;
-        let line = |at: usize| text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
+        if toml_parser::Source::new(&text).lex().nth(MAX_FILE_TOKENS).is_some() {
+            return Err(Failure::Usage(format!(
+                "--config: {} has over {MAX_FILE_TOKENS} tokens; set some keys after the start",
+                file.path
+            )));
+        }
+        let line_ends = Vec::from_iter(memchr::memchr_iter(b'\n', text.as_bytes()));
+        let line = |at: usize| line_ends.partition_point(|end| *end < at) + 1;
         let table = DeTable::parse(&text).map_err(|error| {
             file.at(line(error.span().map_or(0, |span| span.start)), error.message())
         })?;

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, bounded, never, select};
 use grapevine_cluster::{Builder, Error, EventFilter, EventKind, Node, Subscription};
-use grapevine_service::{Service, json};
+use grapevine_service::Service;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
@@ -37,6 +37,7 @@ use crate::agent::state::own_keys::Awaited;
 use crate::args::AgentArgs;
 use crate::events::Events;
 use crate::failure::{DROPPED_WORK, Failure};
+use crate::json_text::Object;
 use crate::lines::has_hung_up;
 use crate::logging;
 use crate::place;
@@ -344,8 +345,7 @@ fn print_events(agent: &Arc<Agent>, events: Events, json: bool) -> io::Result<()
 fn print(event: &EventLine, json: bool) -> io::Result<()> {
     let mut text = line(event);
     if !json {
-        let fields = json::parse(text.as_bytes()).unwrap_or_default();
-        text = plain::event(&fields) + "\n";
+        text = plain::event(&Object::of(text.trim_end())) + "\n";
     }
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes()).and_then(|()| out.flush())

@@ -44,7 +44,6 @@ pub fn start(config: ServiceConfig, commands: &Commands, node: &Node) -> Result<
     commands.offer(&service).map_err(|error| {
         let problem = match error {
             Error::Config { problem, .. } => problem,
-            Error::TooManyActions { .. } => error.to_string(),
             error => ReplyError::of_serving(error).message,
         };
         Error::config("serve", problem)

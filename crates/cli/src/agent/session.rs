@@ -170,7 +170,7 @@ pub fn over_stdio(agent: &Arc<Agent>, events: Events, parent: Option<Pid>) -> io
             Session::new(&agent, client, Writer::new(Timed { output: io::stdout(), client }));
         let greeted = session.write(&line(&agent.started_event()));
         let talked = greeted
-            .and_then(|()| session.follow(writing, Stream::of_events(events)))
+            .and_then(|()| session.follow(writing, Stream::of_events(events), None))
             .and_then(|()| session.run(io::stdin()));
         if let Err(error) = talked {
             log::warn!("the session on standard input and output failed: {error}");
@@ -259,7 +259,12 @@ impl Session {
             );
             ReplyError::new(code, format!("the line is longer than {limit} bytes"))
         };
-        let line = RequestLine::parse(line, |code| refusal.unwrap_or_else(|| too_long(code)));
+        let mut reserve = |bytes| {
+            memory.extend(self.agent.quotas.line_bytes.take_if_large(self.client, bytes)?);
+            Ok(())
+        };
+        let too_long = |code| refusal.unwrap_or_else(|| too_long(code));
+        let line = RequestLine::parse(line, too_long, &mut reserve);
         match self.answer(line) {
             Err(error) if !has_disconnected(&error) => Err(error),
             // A client may disconnect without reading replies. Its requests still take effect.
@@ -271,20 +276,24 @@ impl Session {
         // Shutdown waits until this is dropped, after the reply or after the last event.
         let writing = self.agent.writing();
         let _replying = self.replies.writing.token();
-        let RequestLine { id, is_call, replies_to, request } = line;
-        match request.and_then(|request| self.dispatch(&id, request)) {
+        let RequestLine { id, is_call, replies_to, request, bytes } = line;
+        match request.and_then(|request| self.dispatch(&id, request, bytes)) {
             Ok(Outcome::Reply(reply)) => self.write(&reply_line(&id, Ok(reply))),
             Ok(Outcome::Partial(reply)) => self.write(&partial_reply_line(&id, reply)),
-            Ok(Outcome::Wait(wait)) => {
-                self.wait(&id, wait).or_else(|problem| self.write(&reply_line(&id, Err(problem))))
-            }
+            Ok(Outcome::Wait(wait)) => self
+                .wait(&id, wait, bytes)
+                .or_else(|problem| self.write(&reply_line(&id, Err(problem)))),
             Ok(Outcome::Started) => Ok(()),
             Ok(Outcome::Stream(stream)) => {
+                let memory = match self.agent.quotas.held_bytes.take_if_large(self.client, bytes) {
+                    Ok(memory) => memory,
+                    Err(problem) => return self.write(&reply_line(&id, Err(problem))),
+                };
                 self.stop_following();
                 if !stream.replies_later {
                     self.write(&reply_line(&id, Ok(Reply::Done {})))?;
                 }
-                self.follow(writing, stream)
+                self.follow(writing, stream, memory)
             }
             Err(mut problem) => {
                 if let Some(call) = replies_to {
@@ -297,7 +306,13 @@ impl Session {
         }
     }
 
-    fn dispatch(&mut self, id: &RawValue, request: Request) -> Result<Outcome, ReplyError> {
+    /// `bytes` is the memory that the request takes.
+    fn dispatch(
+        &mut self,
+        id: &RawValue,
+        request: Request,
+        bytes: usize,
+    ) -> Result<Outcome, ReplyError> {
         let agent = &*self.agent;
         let client = self.client;
         Ok(match request {
@@ -320,7 +335,7 @@ impl Session {
             Request::Events(events) => Outcome::Stream(events.open(agent)?),
             Request::Watch(watch) => Outcome::Stream(watch.open(agent, take(&mut self.known))?),
             Request::Act(act) | Request::ActAll(act) | Request::TellAll(act) => {
-                self.call(id, *act)?
+                self.call(id, *act, bytes)?
             }
             Request::WaitFor(wait) => answer::wait_for(wait),
             Request::Serve(serve) => Outcome::Reply(self.offers.serve(serve)?),
@@ -336,7 +351,7 @@ impl Session {
                 restore,
             )?),
             Request::Known(known) => self.add_known(known)?,
-            Request::SharedSet(set) => self.in_order(id, Task::set(set, client)?)?,
+            Request::SharedSet(set) => self.in_order(id, Task::set(agent, set, client)?)?,
             Request::SharedDelete(delete) => self.in_order(id, Task::delete(delete, client))?,
             Request::SharedGet(get) => self.in_order(id, Task::get(get))?,
             Request::SharedList(list) => self.in_order(id, Task::list(list))?,
@@ -389,11 +404,11 @@ impl Session {
 
     /// Starts a call. Calls beyond the limits are refused rather than left unread, because the
     /// client may answer calls over the same connection.
-    fn call(&self, id: &RawValue, mut act: Act) -> Result<Outcome, ReplyError> {
+    fn call(&self, id: &RawValue, mut act: Act, bytes: usize) -> Result<Outcome, ReplyError> {
         let quotas = &self.agent.quotas;
         let quota = if act.is_nested() { &quotas.nested_calls } else { &quotas.calls };
         let share = quota.take(self.client, 1)?;
-        let memory = quotas.held_bytes.take_if_large(self.client, act.bytes)?;
+        let memory = quotas.held_bytes.take_if_large(self.client, bytes)?;
         act.is_resumed = self.is_resumed;
         act.set_default_worker(self.offers.worker());
         if self.will_resume {
@@ -406,10 +421,15 @@ impl Session {
         })
     }
 
-    fn wait(&mut self, id: &RawValue, wait: Wait) -> Result<(), ReplyError> {
+    fn wait(&mut self, id: &RawValue, wait: Wait, bytes: usize) -> Result<(), ReplyError> {
         let share = self.agent.quotas.waits.take(self.client, 1)?;
+        let memory = self.agent.quotas.held_bytes.take_if_large(self.client, bytes)?;
         let requester = self.interest.requester_of(id);
-        self.reply_later("wait", id, Some(share), move |agent| wait(agent, &requester)).map(drop)
+        let waiting = self.reply_later("wait", id, Some(share), move |agent| {
+            let _memory = memory;
+            wait(agent, &requester)
+        });
+        waiting.map(drop)
     }
 
     /// Runs a task once it has its turn on this connection.
@@ -551,13 +571,18 @@ impl Session {
     }
 
     /// Starts a thread that writes the stream.
-    fn follow(&mut self, writing: Option<Sender<()>>, stream: Stream) -> io::Result<()> {
+    fn follow(
+        &mut self,
+        writing: Option<Sender<()>>,
+        stream: Stream,
+        memory: Option<Share>,
+    ) -> io::Result<()> {
         let agent = self.agent.clone();
         let writer = self.writer.clone();
         let interest = Interest::new(&agent);
         let requester = interest.requester();
         let thread = thread::Builder::new().name("events".to_owned()).spawn(move || {
-            let _writing = writing;
+            let _held = (writing, memory);
             // An error means that the client has disconnected.
             let _ = stream.write(&agent, &requester, &writer);
         })?;

@@ -4,16 +4,17 @@
 //! same bytes, or if a tool such as jq could change one of its numbers, the entry also has the bytes
 //! themselves in `msgpack`.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::io::{self, Write};
 
-use grapevine_cluster::Value;
+use grapevine_cluster::support::{Item, Items, read_items};
 use grapevine_embed::value_from_json;
-use grapevine_service::json;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
+use serde_json::Number;
 use serde_json::value::RawValue;
 
+use crate::json_text;
 use crate::plain::printable_json;
 use crate::protocol::describe;
 use crate::protocol::shared::{Encoded, ExportedEntry, ImportedEntry};
@@ -58,8 +59,7 @@ pub struct Contents {
     pub unknown_fields: BTreeSet<String>,
 }
 
-/// Writes a backup as one line. It converts one entry at a time, because parsed JSON can take 70
-/// times the memory of the value.
+/// Writes a backup as one line. It converts one entry at a time.
 pub fn write(entries: Vec<ExportedEntry>, now_ms: u64, mut out: impl Write) -> io::Result<()> {
     out.write_all(br#"{"ok":true,"entries":["#)?;
     for (index, entry) in entries.into_iter().enumerate() {
@@ -67,9 +67,9 @@ pub fn write(entries: Vec<ExportedEntry>, now_ms: u64, mut out: impl Write) -> i
             out.write_all(b",")?;
         }
         let ExportedEntry { key, msgpack, ttl_ms, writer, written_ms } = entry;
-        let value = msgpack.to_json();
-        let is_exact = Value::deserialize(&value).is_ok_and(|restored| restored == msgpack.0);
-        let msgpack = (!is_exact || has_fragile_number(&value)).then_some(msgpack);
+        let value = serde_json::value::to_raw_value(&msgpack.0)?;
+        let is_exact = value_from_json(value.get()).is_ok_and(|restored| restored == msgpack.0);
+        let msgpack = (!is_exact || read_items(&msgpack.0, has_fragile_number)).then_some(msgpack);
         let entry = Entry {
             key,
             value,
@@ -87,16 +87,21 @@ pub fn write(entries: Vec<ExportedEntry>, now_ms: u64, mut out: impl Write) -> i
 
 /// Whether a program that reads every number as a double could write another value back. It would
 /// round a large integer, and turn `1.0` into `1`.
-fn has_fragile_number(value: &serde_json::Value) -> bool {
-    const LARGEST_SAFE_INTEGER: f64 = ((1_u64 << 53) - 1) as f64;
-    match value {
-        serde_json::Value::Number(number) => number.as_f64().is_none_or(|double| {
-            double.abs() > LARGEST_SAFE_INTEGER || (number.is_f64() && double.fract() == 0.0)
-        }),
-        serde_json::Value::Array(items) => items.iter().any(has_fragile_number),
-        serde_json::Value::Object(fields) => fields.values().any(has_fragile_number),
-        _ => false,
+fn has_fragile_number(mut items: Items<'_>) -> bool {
+    const LARGEST_SAFE_INTEGER: u64 = (1 << 53) - 1;
+    let mut left = 1_u64;
+    while left > 0 {
+        left -= 1;
+        match items.read() {
+            Item::List(len) => left += u64::from(len),
+            Item::Map(len) => left += 2 * u64::from(len),
+            Item::Signed(number) if number.unsigned_abs() > LARGEST_SAFE_INTEGER => return true,
+            Item::Unsigned(number) if number > LARGEST_SAFE_INTEGER => return true,
+            Item::Double(number) if number.fract() == 0.0 => return true,
+            _ => {}
+        }
     }
+    false
 }
 
 /// Reads a backup, or explains what is wrong with it and where.
@@ -142,26 +147,28 @@ pub fn parse(text: &[u8], now_ms: u64) -> Result<Contents, String> {
 
 /// Fails if an entry that was written by hand has one, because that is probably a misspelled TTL.
 fn unknown_fields(text: &[u8]) -> Result<BTreeSet<String>, String> {
-    let backup: Backup<BTreeMap<String, IgnoredAny>> =
+    let backup: Backup<&RawValue> =
         serde_json::from_slice(text).map_err(|error| describe(&error))?;
     let mut unknown = BTreeSet::new();
     for (index, entry) in backup.entries.iter().flatten().enumerate() {
-        for field in entry.keys().filter(|field| !ENTRY_FIELDS.contains(&field.as_str())) {
-            if !entry.contains_key("written_ms") {
+        let is_exported = json_text::field(entry.get(), "written_ms").is_some();
+        let fields = json_text::fields(entry.get()).map(|(field, _)| field);
+        for field in fields.filter(|field| !ENTRY_FIELDS.contains(&field.as_str())) {
+            if !is_exported {
                 let advice = "use `key`, `value` and `ttl_ms`";
                 return Err(format!("entry {}: unknown field `{field}`; {advice}", index + 1));
             }
-            unknown.insert(field.clone());
+            unknown.insert(field);
         }
     }
     Ok(unknown)
 }
 
 fn exact_value(entry: &Entry<&RawValue>) -> Result<Encoded, String> {
-    let value = json::parse(entry.value.get()).map_err(|error| format!("{error} of its value"))?;
+    let json = entry.value.get();
     match &entry.msgpack {
-        None => value_from_json(entry.value.get()).map(Encoded).map_err(|error| error.to_string()),
-        Some(exact) if stands_for(&value, &exact.to_json()) => Ok(exact.clone()),
+        None => value_from_json(json).map(Encoded).map_err(|error| error.to_string()),
+        Some(exact) if json_text::is_copy(json, &exact.to_json(), stands_for) => Ok(exact.clone()),
         Some(_) => {
             Err("`value` doesn't match `msgpack`; to import an edited value, remove `msgpack`, or \
                  if a tool such as jq has changed a number, use the original backup"
@@ -170,30 +177,18 @@ fn exact_value(entry: &Entry<&RawValue>) -> Result<Encoded, String> {
     }
 }
 
-/// Whether `written` is a JSON form of `exact`. A 32-bit float may have only its shortest digits.
-fn stands_for(written: &serde_json::Value, exact: &serde_json::Value) -> bool {
-    use serde_json::Value::{Array, Number, Object};
-    match (written, exact) {
-        _ if written == exact => true,
-        (Array(written), Array(exact)) => {
-            written.len() == exact.len() && written.iter().zip(exact).all(|(a, b)| stands_for(a, b))
-        }
-        (Object(written), Object(exact)) => {
-            let has = |(key, b)| written.get(key).is_some_and(|a| stands_for(a, b));
-            written.len() == exact.len() && exact.iter().all(has)
-        }
-        (Number(written), Number(exact)) if written.is_f64() && exact.is_f64() => {
-            exact.as_f64().is_some_and(|wide| {
-                let single = wide as f32;
-                f64::from(single) == wide && single.to_string().parse().ok() == written.as_f64()
-            })
-        }
-        _ => false,
-    }
+/// Whether `written` is a 32-bit float that has only its shortest digits.
+fn stands_for(written: &Number, exact: &Number) -> bool {
+    let are_floats = written.is_f64() && exact.is_f64();
+    exact.as_f64().filter(|_| are_floats).is_some_and(|wide| {
+        let single = wide as f32;
+        f64::from(single) == wide && single.to_string().parse().ok() == written.as_f64()
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use grapevine_cluster::Value;
     use proptest::collection::vec;
     use proptest::prelude::*;
 

@@ -6,13 +6,13 @@ use std::path::Path;
 use grapevine_cluster::Error;
 use grapevine_cluster::keyring::KeyFile;
 use grapevine_cluster::keyring::{KeyId, Keyring, SecretKey};
-use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
 use super::{aligned, heading, print, show};
 use crate::args::{ClientArgs, KeyringArgs, KeyringCommand, StepArgs};
-use crate::client::{Client, refused};
+use crate::client::{Client, Field, refused};
 use crate::failure::Failure;
+use crate::json_text::Object;
 use crate::plain::printable;
 use crate::table::Cell;
 
@@ -50,12 +50,12 @@ pub fn run(args: &KeyringArgs) -> Result<(), Failure> {
     }
 }
 
-fn key_id(id: &str) -> Result<(&'static str, Value), Failure> {
+fn key_id(id: &str) -> Result<(&'static str, Field), Failure> {
     let id: KeyId = id.parse().map_err(|error: Error| Failure::Usage(error.to_string()))?;
     Ok(("key_id", id.to_string().into()))
 }
 
-fn take_step(name: &str, field: Option<(&str, Value)>, args: &StepArgs) -> Result<(), Failure> {
+fn take_step(name: &str, field: Option<(&str, Field)>, args: &StepArgs) -> Result<(), Failure> {
     let fields: Vec<_> = field.into_iter().chain([("force", args.force.into())]).collect();
     show(&args.client, name, &fields, changed)
 }
@@ -77,17 +77,22 @@ fn add(file: &Path, client: &ClientArgs) -> Result<(), Failure> {
 
 /// Reads keys from standard input.
 fn from_input() -> Result<Keyring, Failure> {
-    let mut text = Zeroizing::new(vec![0; MAX_INPUT_BYTES]);
+    let mut text = Zeroizing::new(vec![0; MAX_INPUT_BYTES + 1]);
     let mut filled = 0;
     // Reads of this size bypass the standard input buffer, which would keep a copy.
     let mut input = io::stdin().lock();
-    while filled < MAX_INPUT_BYTES {
+    while filled <= MAX_INPUT_BYTES {
         match input.read(&mut text[filled..]) {
             Ok(0) => break,
             Ok(count) => filled += count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error.into()),
         }
+    }
+    if filled > MAX_INPUT_BYTES {
+        return Err(Failure::failed(
+            "standard input is larger than 64 KiB; check that it is the right file",
+        ));
     }
     grapevine_cluster::keyring::parse(&text[..filled]).map_err(|error| match error {
         Error::Keyring { problem, .. } => Failure::Failed(format!("standard input: {problem}")),
@@ -96,23 +101,23 @@ fn from_input() -> Result<Keyring, Failure> {
 }
 
 /// The keys, the encryption step and the key file.
-fn list(reply: &Map<String, Value>) -> Vec<String> {
-    let text = |field: &str| reply.get(field).and_then(Value::as_str).map(printable);
-    let keys = |field| reply.get(field).and_then(Value::as_array).into_iter().flatten();
-    let alive = reply.get("alive").unwrap_or(&Value::Null);
-    let row = |key: &Value, usage: &str| {
-        let id = printable(key["key_id"].as_str().unwrap_or_default());
+fn list(reply: &Object) -> Vec<String> {
+    let text = |field: &str| reply.text(field).as_deref().map(printable);
+    let keys = |field| reply.objects(field);
+    let alive = reply.get("alive");
+    let row = |key: &Object, usage: &str| {
+        let id = printable(&key.text("key_id").unwrap_or_default());
         let numbers = [
-            key["decrypted"].to_string(),
-            format!("{} of {alive}", key["members"]),
-            format!("{} of {alive}", key["encrypting"]),
+            key.get("decrypted").to_string(),
+            format!("{} of {alive}", key.get("members")),
+            format!("{} of {alive}", key.get("encrypting")),
         ];
         [Cell::left(id), Cell::left(usage)].into_iter().chain(numbers.map(Cell::right)).collect()
     };
     let mut rows = vec![heading(&["KEY ID", "USE"], &["DECRYPTED", "HAVE IT", "ENCRYPT WITH IT"])];
-    let usage = |key: &Value| if key["encrypts"] == true { "encrypts" } else { "decrypts" };
-    rows.extend(keys("keyring").map(|key| row(key, usage(key))));
-    rows.extend(keys("missing").map(|key| row(key, "missing")));
+    let usage = |key: &Object| if key.get("encrypts") == true { "encrypts" } else { "decrypts" };
+    rows.extend(keys("keyring").map(|key| row(&key, usage(&key))));
+    rows.extend(keys("missing").map(|key| row(&key, "missing")));
     let mut lines = if rows.len() > 1 { aligned(&rows) } else { Vec::new() };
     lines.push(match text("encryption") {
         Some(step) => format!("encryption {step}"),
@@ -123,10 +128,10 @@ fn list(reply: &Map<String, Value>) -> Vec<String> {
 }
 
 /// The changed keys, and how long the change lasts.
-fn changed(reply: &Map<String, Value>) -> Vec<String> {
+fn changed(reply: &Object) -> Vec<String> {
     let mut lines = list(reply);
-    let has_file = reply.contains_key("key_file");
-    if reply.get("saved") != Some(&Value::Bool(true)) {
+    let has_file = reply.has("key_file");
+    if reply.get("saved") != true {
         let lasts = if has_file {
             "the key file is unchanged: remove --key-file before the agent starts again"
         } else {

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use serde_json::Value;
 
 use crate::client::Client;
 use crate::commands::note;
 use crate::failure::Failure;
+use crate::json_text::Object;
 
 /// How often to try an agent that is unavailable. There is no backoff, because a new agent only
 /// gives its clients a moment to come back.
@@ -90,13 +90,13 @@ impl Link {
 
     /// Sleeps until there is something to do, and returns the agent's next line if there is one.
     /// The deadline, a [`Waker`], a lost connection and a retry that is due all end the wait too.
-    pub fn wait(&mut self, deadline: Option<Instant>) -> Option<Value> {
+    pub fn wait(&mut self, deadline: Option<Instant>) -> Option<Object> {
         if !self.wait_for_input(deadline) {
             return None;
         }
         let client = self.client()?;
         let failure = match client.line() {
-            Ok(Some(line)) => return Some(Value::Object(line)),
+            Ok(Some(line)) => return Some(line),
             Err(failure) if !client.has_ended() => failure,
             // An agent that is killed may leave half a line behind.
             Ok(None) | Err(_) => client.gone(),

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
-
-use super::{aligned, filter, heading, listed, show, table_text};
+use super::{aligned, filter, heading, show, table_text};
 use crate::args::MembersArgs;
 use crate::failure::Failure;
+use crate::json_text::Object;
 use crate::plain::{self, printable};
 use crate::table::{self, Cell};
 
@@ -22,12 +21,12 @@ pub fn run(args: MembersArgs) -> Result<(), Failure> {
             keys.push(key.to_owned());
         }
     }
-    let fields = [("filter", filter::to_json(&filter, &state)?), ("keys", keys[..].into())];
+    let fields = [("filter", filter::to_json(&filter, &state)?.into()), ("keys", keys[..].into())];
     show(&client, "members", &fields, |reply| {
-        let members = listed(reply);
+        let members = Vec::from_iter(reply.objects("members"));
         let columns = Columns {
-            name: members.iter().any(|member| has_name(member)),
-            zone: members.iter().any(|member| member["zone"].is_string()),
+            name: members.iter().any(has_name),
+            zone: members.iter().any(|member| member.get("zone").is_string()),
             diagnostics: wide,
             keys,
         };
@@ -59,72 +58,74 @@ impl Columns {
         cells
     }
 
-    fn row(&self, member: &Value) -> Vec<Cell> {
-        let text = |field: &str| member[field].as_str().unwrap_or_default();
+    fn row(&self, member: &Object) -> Vec<Cell> {
+        let text = |field: &str| member.text(field).unwrap_or_default();
         let mut cells = Vec::new();
         if self.name {
-            cells.push(optional(member.get("name").filter(|_| has_name(member))));
+            cells.push(optional(member.json("name").filter(|_| has_name(member))));
         }
-        let mark = if member["self"] == true { " *" } else { "" };
+        let mark = if member.get("self") == true { " *" } else { "" };
         cells.push(Cell::left(format!("{}{mark}", text("peer"))));
         if self.zone {
-            cells.push(optional(member.get("zone")));
+            cells.push(optional(member.json("zone")));
         }
-        let flag = ["suspected", "duplicate"].into_iter().find(|flag| member[flag] == true);
-        let state = flag.unwrap_or(text("state"));
-        cells.push(Cell::left(state).styled(table::state_style(state)));
-        let since = Duration::from_millis(member["since_ms"].as_u64().unwrap_or_default());
+        let flag = ["suspected", "duplicate"].into_iter().find(|flag| member.get(flag) == true);
+        let state = flag.map_or_else(|| text("state"), str::to_owned);
+        cells.push(Cell::left(&state).styled(table::state_style(&state)));
+        let since = Duration::from_millis(member.get("since_ms").as_u64().unwrap_or_default());
         // The widest values are `999 ms` and `59 min`. A fixed width keeps the columns from moving.
         cells.push(Cell::right(format!("{:>6}", plain::age(since))));
         if self.diagnostics {
             cells.extend(path(member));
             cells.extend(diagnostics(member).map(Cell::right));
         }
-        cells.extend(self.keys.iter().map(|key| optional(member["values"].get(key))));
+        let values = member.object("values").unwrap_or_default();
+        cells.extend(self.keys.iter().map(|key| optional(values.json(key))));
         cells
     }
 }
 
-fn has_name(member: &Value) -> bool {
-    member["name"] != member["peer"]
+fn has_name(member: &Object) -> bool {
+    member.get("name") != member.get("peer")
 }
 
-fn optional(value: Option<&Value>) -> Cell {
+fn optional(value: Option<&str>) -> Cell {
     Cell::left(value.map_or("-".into(), table_text))
 }
 
-fn path(member: &Value) -> [Cell; PATH.len()] {
-    if member["self"] == true {
+fn path(member: &Object) -> [Cell; PATH.len()] {
+    if member.get("self") == true {
         return Default::default();
     }
-    if member["indirect"] == true {
+    if member.get("indirect") == true {
         let state = Cell::right("indirect").styled(table::state_style("indirect"));
         return [Cell::right("-"), Cell::right("-"), state, Cell::right("-")];
     }
-    let Some(path) = member.get("path") else {
+    let Some(path) = member.object("path") else {
         return ["-", "-", "unmeasured", "-"].map(Cell::right);
     };
-    let time = |field: &str| Cell::right(format!("{:.1} ms", path[field].as_f64().unwrap_or(0.0)));
-    let state = if path["congested"] == true {
+    let time =
+        |field: &str| Cell::right(format!("{:.1} ms", path.get(field).as_f64().unwrap_or(0.0)));
+    let state = if path.get("congested") == true {
         Cell::right("congested").styled(table::state_style("congested"))
     } else {
         Cell::right("ok")
     };
-    let age = plain::age(Duration::from_millis(path["age_ms"].as_u64().unwrap_or_default()));
+    let age = plain::age(Duration::from_millis(path.get("age_ms").as_u64().unwrap_or_default()));
     [time("rtt_ms"), time("min_rtt_ms"), state, Cell::right(format!("{age} ago"))]
 }
 
-fn diagnostics(member: &Value) -> [String; DIAGNOSTICS.len()] {
-    let number = |field: &str| member[field].as_u64().unwrap_or_default();
-    let is_self = member["self"] == true;
+fn diagnostics(member: &Object) -> [String; DIAGNOSTICS.len()] {
+    let number = |field: &str| member.get(field).as_u64().unwrap_or_default();
+    let is_self = member.get("self") == true;
     let bytes = |field| if is_self { String::new() } else { plain::bytes(number(field)) };
     [
-        member["phi"].as_f64().map(plain::phi).unwrap_or_default(),
+        member.get("phi").as_f64().map(plain::phi).unwrap_or_default(),
         number("version").to_string(),
         number("keys").to_string(),
         bytes("bytes_received"),
         bytes("bytes_sent"),
-        printable(member["software"].as_str().unwrap_or_default()),
+        printable(member.get("software").as_str().unwrap_or_default()),
     ]
 }
 
@@ -136,7 +137,7 @@ mod tests {
 
     #[test]
     fn path_is_shown_or_called_unmeasured() {
-        let texts = |member| path(&member).map(|cell| cell.text).join("|");
+        let texts = |member| path(&Object::from(member)).map(|cell| cell.text).join("|");
         let path = json!({"rtt_ms": 310.26, "min_rtt_ms": 0.2, "congested": true, "age_ms": 40});
         assert_eq!(texts(json!({"path": path})), "310.3 ms|0.2 ms|congested|40 ms ago");
         assert_eq!(texts(json!({})), "-|-|unmeasured|-");

@@ -12,17 +12,19 @@ mod shared;
 mod streams;
 mod values;
 
-use std::io::{self, IsTerminal, Write};
+use std::collections::BTreeMap;
+use std::io::{self, BufWriter, IsTerminal, Write};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anstream::adapter::strip_str;
 use anstream::{AutoStream, ColorChoice};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use crate::args::{self, ClientArgs, Command, GetArgs, WatchArgs};
-use crate::client::{Client, refused};
+use crate::client::{Client, Field, refused};
 use crate::failure::{DROPPED_WORK, Failure};
+use crate::json_text::{self, Object};
 use crate::logging::note;
 use crate::plain::{printable, printable_json};
 use crate::table::{self, Cell};
@@ -54,7 +56,7 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Owners { key, filter, count, spread, client } => {
             let fields = [
                 ("key", key.into()),
-                ("filter", filter::to_json(&filter, &[])?),
+                ("filter", filter::to_json(&filter, &[])?.into()),
                 ("count", count.into()),
                 ("spread", spread.into()),
             ];
@@ -66,8 +68,10 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Find { prefix, key, client } => find(prefix, key, &client),
         Command::Keys { member, client } => show(&client, "keys", &[("peer", member.into())], keys),
         Command::Set { key, value, ttl, client } => {
-            let mut fields =
-                vec![("key", key.as_str().into()), ("value", values::read_for(&key, value)?)];
+            let mut fields = vec![
+                ("key", key.as_str().into()),
+                ("value", values::read_for(&key, value, client.json)?),
+            ];
             fields.extend(ttl.map(|ttl| ("ttl_ms", whole_milliseconds(ttl).into())));
             let mut agent = Client::connect(client.agent.control.as_deref())?;
             let reply = agent.exchange("set", &fields)?;
@@ -82,7 +86,7 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Publish { topic, value, client } => show(
             &client,
             "publish",
-            &[("topic", topic.into()), ("value", values::read(value)?)],
+            &[("topic", topic.into()), ("value", values::read(value, client.json)?)],
             nothing,
         ),
         Command::Subscribe { topic, client } => {
@@ -109,8 +113,8 @@ pub fn run(command: Command) -> Result<(), Failure> {
 fn show(
     args: &ClientArgs,
     name: &str,
-    fields: &[(&str, Value)],
-    lines: impl FnOnce(&Map<String, Value>) -> Vec<String>,
+    fields: &[(&str, Field)],
+    lines: impl FnOnce(&Object) -> Vec<String>,
 ) -> Result<(), Failure> {
     let reply = Client::connect(args.agent.control.as_deref())?.exchange(name, fields)?;
     print(args, reply, refused, lines)
@@ -119,35 +123,35 @@ fn show(
 /// Prints a reply. With `--json` this includes errors. `failure` converts them for standard error.
 fn print(
     args: &ClientArgs,
-    reply: Map<String, Value>,
-    failure: impl FnOnce(&Value) -> Failure,
-    lines: impl FnOnce(&Map<String, Value>) -> Vec<String>,
+    reply: Object,
+    failure: impl FnOnce(&Object) -> Failure,
+    lines: impl FnOnce(&Object) -> Vec<String>,
 ) -> Result<(), Failure> {
-    if reply.get("joining") == Some(&Value::Bool(true)) {
+    if reply.get("joining") == true {
         note(STILL_JOINING);
     }
-    let failure = reply.get("error").map(failure);
+    let failure = reply.object("error").as_ref().map(failure);
     let lines = match (args.json, &failure) {
-        (true, _) => vec![json(Value::Object(reply))],
+        (true, _) => vec![printable_json(reply.to_string())],
         (false, Some(_)) => Vec::new(),
         (false, None) => lines(&reply),
     };
-    let mut out = io::stdout().lock();
+    let mut out = BufWriter::new(io::stdout().lock());
     let printed = lines.iter().try_for_each(|line| writeln!(out, "{line}"));
     let printed = printed.and_then(|()| out.flush());
     // The command has failed, whether or not anyone reads the reply.
     failure.map_or(printed.map_err(Failure::from), Err)
 }
 
-fn nothing(_: &Map<String, Value>) -> Vec<String> {
+fn nothing(_: &Object) -> Vec<String> {
     Vec::new()
 }
 
 /// Prints the agent's health, and fails unless it is ready.
 fn health(args: &ClientArgs) -> Result<(), Failure> {
     let reply = Client::connect(args.agent.control.as_deref())?.exchange("health", &[])?;
-    let health = reply.get("health").map(plain_text).unwrap_or_default();
-    let is_unready = reply.get("ready") == Some(&Value::Bool(false));
+    let health = reply.json("health").map(plain_text).unwrap_or_default();
+    let is_unready = reply.get("ready") == false;
     let printed = print(args, reply, refused, |_| vec![health.clone()]);
     if !is_unready {
         return printed;
@@ -157,11 +161,11 @@ fn health(args: &ClientArgs) -> Result<(), Failure> {
 }
 
 fn update(set: &[String], delete: Vec<String>, args: &ClientArgs) -> Result<(), Failure> {
-    let mut entries = Map::new();
+    let mut entries = BTreeMap::new();
     for text in set {
         let (key, value) = entry_from_text(text).map_err(Failure::Usage)?;
         let key = args::key(key).map_err(|problem| Failure::Usage(problem.to_owned()))?;
-        entries.insert(key, values::to_json(value));
+        entries.insert(key, value);
     }
     if let Some(key) = delete.iter().find(|key| entries.contains_key(*key)) {
         return Err(Failure::Usage(format!("`{key}` is both set and deleted; leave one out")));
@@ -173,7 +177,7 @@ fn update(set: &[String], delete: Vec<String>, args: &ClientArgs) -> Result<(), 
             return print(args, refusal, refused, nothing);
         }
     }
-    let fields = [("set", entries.clone().into()), ("delete", delete.clone().into())];
+    let fields = [("set", Field::of(&entries)), ("delete", delete.clone().into())];
     let reply = client.exchange("update", &fields)?;
     for key in entries.keys() {
         scope::warn_if_shared(&mut client, key, "set");
@@ -188,7 +192,7 @@ fn update(set: &[String], delete: Vec<String>, args: &ClientArgs) -> Result<(), 
 fn wait_for_join(
     args: &ClientArgs,
     name: &str,
-    fields: &[(&str, Value)],
+    fields: &[(&str, Field)],
     timeout: Duration,
 ) -> Result<(), Failure> {
     let start = Instant::now();
@@ -207,13 +211,13 @@ fn wait_for_join(
         reply = attempt(timeout.saturating_sub(start.elapsed()));
     }
     print(args, reply?, refused, |reply| {
-        reply.get("alive").map(|alive| format!("joined: {alive} alive")).into_iter().collect()
+        reply.json("alive").map(|alive| format!("joined: {alive} alive")).into_iter().collect()
     })
 }
 
-fn is_agent_down(reply: &Result<Map<String, Value>, Failure>) -> bool {
+fn is_agent_down(reply: &Result<Object, Failure>) -> bool {
     let Ok(reply) = reply else { return true };
-    reply.get("error").is_some_and(|error| error["code"] == "stopped")
+    reply.object("error").is_some_and(|error| error.get("code") == "stopped")
 }
 
 fn ping(peer: &str, timeout: Duration, args: &ClientArgs) -> Result<(), Failure> {
@@ -222,36 +226,44 @@ fn ping(peer: &str, timeout: Duration, args: &ClientArgs) -> Result<(), Failure>
     client.allow(timeout.saturating_mul(2))?;
     let fields = [("peer", peer.into()), ("timeout_ms", whole_milliseconds(timeout).into())];
     print(args, client.exchange("ping", &fields)?, refused, |reply| {
-        let millis = reply.get("round_trip_ms").and_then(Value::as_f64).unwrap_or_default();
+        let millis = reply.get("round_trip_ms").as_f64().unwrap_or_default();
         vec![format!("{} answered in {millis:.2} ms", printable(peer))]
     })
 }
 
-fn listed(reply: &Map<String, Value>) -> Vec<&Value> {
-    reply.get("members").and_then(Value::as_array).into_iter().flatten().collect()
+fn names(reply: &Object) -> Vec<String> {
+    reply.objects("members").map(|member| plain_text(json_of(&member, "name"))).collect()
 }
 
-fn names(reply: &Map<String, Value>) -> Vec<String> {
-    listed(reply).into_iter().map(|member| plain_text(&member["name"])).collect()
+/// A field as JSON, which is `null` if the field is missing.
+fn json_of<'a>(object: &'a Object, field: &str) -> &'a str {
+    object.json(field).unwrap_or("null")
 }
 
 /// A string without quotes, and any other value as JSON, on one line.
-fn plain_text(value: &Value) -> String {
-    match value.as_str() {
-        // Otherwise, a backslash followed by `n` would look like an escaped newline.
-        Some(text) => printable(&text.replace('\\', "\\\\")),
+fn plain_text(json: &str) -> String {
+    if let Some(text) = json_text::string(json) {
+        return escaped(&text);
+    }
+    match json.parse::<serde_json::Number>() {
         // Unlike serde_json, the library prints 0.000001 the way it was typed.
-        None if value.is_f64() => grapevine_cluster::Value::encode(value)
+        Ok(number) if number.is_f64() => grapevine_cluster::Value::encode(&number.as_f64())
             .map(|number| number.to_string())
             .unwrap_or_default(),
-        None => printable_json(value.to_string()),
+        _ => printable_json(json.to_owned()),
     }
 }
 
+/// Puts text on one line.
+fn escaped(text: &str) -> String {
+    // Otherwise, a backslash followed by `n` would look like an escaped newline.
+    printable(&text.replace('\\', "\\\\"))
+}
+
 /// Like [`plain_text`], but shortens a value that would make a table unreadable.
-fn table_text(value: &Value) -> String {
+fn table_text(json: &str) -> String {
     const MAX_CHARS: usize = 120;
-    let text = plain_text(value);
+    let text = plain_text(json);
     if text.chars().count() <= MAX_CHARS {
         return text;
     }
@@ -267,18 +279,17 @@ fn leave(args: &ClientArgs) -> Result<(), Failure> {
     let reply = client.exchange("leave", &[]);
     client.wait_for_end()?;
     let reply = reply?;
-    let has_dropped_work = reply.contains_key("dropped");
+    let has_dropped_work = reply.has("dropped");
     print(args, reply, refused, nothing)?;
     if has_dropped_work { Err(Failure::failed(DROPPED_WORK)) } else { Ok(()) }
 }
 
-fn version(reply: &Map<String, Value>) -> Vec<String> {
-    reply.get("version").map(|version| format!("version {version}")).into_iter().collect()
+fn version(reply: &Object) -> Vec<String> {
+    reply.json("version").map(|version| format!("version {version}")).into_iter().collect()
 }
 
-fn keys(reply: &Map<String, Value>) -> Vec<String> {
-    let keys = reply.get("keys").and_then(Value::as_array).into_iter().flatten();
-    keys.filter_map(Value::as_str).map(shown).collect()
+fn keys(reply: &Object) -> Vec<String> {
+    reply.items("keys").map(plain_text).collect()
 }
 
 fn find(prefix: Option<String>, key: Option<String>, args: &ClientArgs) -> Result<(), Failure> {
@@ -286,7 +297,7 @@ fn find(prefix: Option<String>, key: Option<String>, args: &ClientArgs) -> Resul
     let text = key.or(prefix).unwrap_or_default();
     let mut client = Client::connect(args.agent.control.as_deref())?;
     let reply = client.exchange("find", &[(field, text.as_str().into())])?;
-    if reply.get("found").and_then(Value::as_array).is_some_and(Vec::is_empty) {
+    if reply.json("found") == Some("[]") {
         Scope::Members.explain_empty_list(&mut client, &text);
     }
     print(args, reply, refused, found)
@@ -295,7 +306,7 @@ fn find(prefix: Option<String>, key: Option<String>, args: &ClientArgs) -> Resul
 fn delete(key: &str, args: &ClientArgs) -> Result<(), Failure> {
     let mut client = Client::connect(args.agent.control.as_deref())?;
     let mut reply = client.exchange("delete", &[("key", key.into())])?;
-    if reply.contains_key("ok") && !reply.contains_key("version") {
+    if reply.has("ok") && !reply.has("version") {
         reply = Scope::Members.explain_delete(&mut client, key).unwrap_or(reply);
     } else {
         scope::warn_if_shared(&mut client, key, "delete");
@@ -313,15 +324,13 @@ fn watch<V: View>(view: V, args: &WatchArgs) -> Result<(), Failure> {
 }
 
 /// The entries, each with its member.
-fn found(reply: &Map<String, Value>) -> Vec<String> {
-    let found = reply.get("found").and_then(Value::as_array).into_iter().flatten();
-    let row = |entry: &Value| {
-        let texts =
-            [plain_text(&entry["name"]), plain_text(&entry["key"]), table_text(&entry["value"])];
-        texts.map(Cell::left).to_vec()
+fn found(reply: &Object) -> Vec<String> {
+    let row = |entry: Object| {
+        let [name, key, value] = ["name", "key", "value"].map(|field| json_of(&entry, field));
+        [plain_text(name), plain_text(key), table_text(value)].map(Cell::left).to_vec()
     };
-    let rows: Vec<Vec<Cell>> = found.map(row).collect();
-    aligned(&rows).iter().map(|line| line.trim_end().to_owned()).collect()
+    let rows: Vec<Vec<Cell>> = reply.objects("found").map(row).collect();
+    aligned(&rows)
 }
 
 fn get(what: &[String], args: &GetArgs) -> Result<(), Failure> {
@@ -331,10 +340,6 @@ fn get(what: &[String], args: &GetArgs) -> Result<(), Failure> {
         _ => return Ok(()),
     };
     values::get(args, Scope::Members, key, peer)
-}
-
-fn json(value: Value) -> String {
-    printable_json(value.to_string())
 }
 
 /// Aligns columns, and strips colors if they are disabled for standard output.
@@ -360,11 +365,11 @@ fn heading(texts: &[&str], numbers: &[&str]) -> Vec<Cell> {
     cells.map(|cell| cell.styled(table::HEADING)).collect()
 }
 
-fn stats(reply: &Map<String, Value>) -> Vec<String> {
-    let stats = reply.get("stats").and_then(Value::as_object).into_iter().flatten();
+fn stats(reply: &Object) -> Vec<String> {
+    let stats = reply.get("stats");
     let mut rows = Vec::new();
     let mut service = &Value::Null;
-    for (name, value) in stats {
+    for (name, value) in stats.as_object().into_iter().flatten() {
         match name.as_str() {
             "service" => service = value,
             _ => rows.extend(counters(name, value)),

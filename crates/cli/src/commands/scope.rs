@@ -1,10 +1,11 @@
 //! The two kinds of keys, and advice for a user who finds nothing where they expected a key.
 
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 use super::note;
 use crate::client::{Client, refused};
 use crate::failure::Failure;
+use crate::json_text::Object;
 
 const WILDCARDS: [char; 3] = ['*', '?', '['];
 
@@ -31,17 +32,17 @@ impl Scope {
     }
 
     /// Converts the error of a `get`, and adds where to find the key if it exists elsewhere.
-    pub fn explain_get(self, client: &mut Client, key: &str, error: &Value) -> Failure {
-        if error["code"] != "not_found" {
+    pub fn explain_get(self, client: &mut Client, key: &str, error: &Object) -> Failure {
+        if error.get("code") != "not_found" {
             return refused(error);
         }
-        let message = error["message"].as_str().unwrap_or_default();
+        let message = error.text("message").unwrap_or_default();
         Failure::Failed(format!("{message}{}", self.advice_on_key(client, key, "get")))
     }
 
     /// Says that a key didn't exist. If it seems to stand for several keys, this returns an error
     /// reply instead, because the user would take success to mean that they are gone.
-    pub fn explain_delete(self, client: &mut Client, key: &str) -> Option<Map<String, Value>> {
+    pub fn explain_delete(self, client: &mut Client, key: &str) -> Option<Object> {
         let prefix = key.split('*').next().unwrap_or_default();
         // Deleting `job/1` twice must succeed even if there is a `job/10`.
         let is_group = prefix != key || key.ends_with(['/', '.', ':', '-', '_']);
@@ -52,7 +53,7 @@ impl Scope {
                 self.list_command()
             );
             let error = json!({"code": "not_found", "message": message});
-            return Some(Map::from_iter([("error".to_owned(), error)]));
+            return Some(json!({"error": error}).into());
         }
         let advice = self.advice_on_key(client, key, "delete");
         note(&format!("nothing to delete, because there is no key `{key}`{advice}"));
@@ -89,9 +90,9 @@ impl Scope {
     /// Returns a clause to append to a message about a missing key, which may be empty.
     fn advice_on_key(self, client: &mut Client, key: &str, verb: &str) -> String {
         let directory = format!("{}/", key.trim_end_matches(['*', '/']));
-        if self == Scope::Members && look_up(client, "shared_get", "key", key)["ok"] == true {
+        if self == Scope::Members && look_up(client, "shared_get", "key", key).has("ok") {
             format!("; it is a shared key, so use `grapevine shared {verb}`")
-        } else if look_up(client, "find", "key", key)["found"][0].is_object() {
+        } else if look_up(client, "find", "key", key).items("found").next().is_some() {
             format!("; `grapevine find --key {key}` lists the members that have such a key")
         } else if self.has_prefix(client, &directory) {
             format!("; `grapevine {} {directory}` lists the keys under it", self.list_command())
@@ -105,7 +106,7 @@ impl Scope {
             Scope::Members => ("find", "found"),
             Scope::Shared => ("shared_list", "entries"),
         };
-        look_up(client, request, "prefix", prefix)[field][0].is_object()
+        look_up(client, request, "prefix", prefix).items(field).next().is_some()
     }
 
     fn other(self) -> Scope {
@@ -132,7 +133,7 @@ impl Scope {
 
 /// Points out that changing a member's key leaves a shared key of the same name as it is.
 pub fn warn_if_shared(client: &mut Client, key: &str, verb: &str) {
-    if look_up(client, "shared_get", "key", key)["ok"] == true {
+    if look_up(client, "shared_get", "key", key).has("ok") {
         note(&format!(
             "the shared key `{key}` is unchanged, because this only changes the member's own key; \
              for the shared one, use `grapevine shared {verb}`"
@@ -141,20 +142,20 @@ pub fn warn_if_shared(client: &mut Client, key: &str, verb: &str) {
 }
 
 /// Does what [`Scope::explain_delete`] does, before the deletion, if the agent lacks this key.
-pub fn check_own_key(client: &mut Client, key: &str) -> Option<Map<String, Value>> {
-    if look_up(client, "get", "key", key)["ok"] == true {
+pub fn check_own_key(client: &mut Client, key: &str) -> Option<Object> {
+    if look_up(client, "get", "key", key).has("ok") {
         return None;
     }
     Scope::Members.explain_delete(client, key)
 }
 
 /// Whether a reply says that there is no such key.
-pub fn is_missing(reply: &Map<String, Value>) -> bool {
-    reply.get("error").is_some_and(|error| error["code"] == "not_found")
+pub fn is_missing(reply: &Object) -> bool {
+    reply.object("error").is_some_and(|error| error.get("code") == "not_found")
 }
 
 /// Asks what the agent knows right now. Advice isn't worth a wait or an error.
-fn look_up(client: &mut Client, request: &str, field: &str, text: &str) -> Value {
+fn look_up(client: &mut Client, request: &str, field: &str, text: &str) -> Object {
     let reply = client.request(request, &[(field, text.into()), ("partial", true.into())]);
-    reply.unwrap_or_default().into()
+    reply.unwrap_or_default()
 }

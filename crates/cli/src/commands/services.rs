@@ -5,19 +5,20 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use grapevine_service::{self as service, Pattern, json};
 use serde_json::{Map, Value};
 
-use super::{aligned, counters, heading, json as shown_json, print, show};
+use super::{aligned, counters, heading, json_of, print, show};
 use crate::args::{ActArgs, CallArgs, ClientArgs};
-use crate::client::Client;
+use crate::client::{Client, Field};
 use crate::failure::Failure;
+use crate::json_text::{self, Object};
 use crate::logging::note;
-use crate::plain::{self, printable};
+use crate::plain::{self, printable, printable_json};
 use crate::table::Cell;
 use grapevine_embed::whole_milliseconds;
 
 /// The members that offer actions, with one pattern per line, and then the absent patterns.
-pub fn list(reply: &Map<String, Value>) -> Vec<String> {
+pub fn list(reply: &Object) -> Vec<String> {
     let mut rows = vec![heading(&["NAME", "ADDRESS", "PATTERN"], &[])];
-    for service in reply.get("services").and_then(Value::as_array).into_iter().flatten() {
+    for service in reply.get("services").as_array().into_iter().flatten() {
         let mark = if service["self"] == true { " *" } else { "" };
         let peer = service["name"]
             .as_str()
@@ -29,9 +30,8 @@ pub fn list(reply: &Map<String, Value>) -> Vec<String> {
             rows.push([&peer, &addr, &printable(pattern)].map(Cell::left).to_vec());
         }
     }
-    let absent = reply.get("absent").and_then(Value::as_array).into_iter().flatten();
-    for pattern in absent.filter_map(Value::as_str) {
-        rows.push(["-", "(absent)", &printable(pattern)].map(Cell::left).to_vec());
+    for pattern in reply.items("absent").filter_map(json_text::string) {
+        rows.push(["-", "(absent)", &printable(&pattern)].map(Cell::left).to_vec());
     }
     aligned(&rows)
 }
@@ -41,7 +41,7 @@ pub fn retire(pattern: &str, args: &ClientArgs) -> Result<(), Failure> {
     let pattern =
         Pattern::from_typed(pattern).map_err(|error| Failure::Usage(error.to_string()))?;
     show(args, "retire", &[("pattern", pattern.to_string().into())], |reply| {
-        if reply.get("known") == Some(&Value::Bool(false)) {
+        if reply.get("known") == false {
             note("this agent knows no such pattern; compare it with `grapevine services`");
         }
         Vec::new()
@@ -62,21 +62,21 @@ pub fn act(args: &ActArgs) -> Result<(), Failure> {
 /// Calls every handler of an action, and prints one line for each answer.
 pub fn act_all(args: &CallArgs) -> Result<(), Failure> {
     let reply = call("act_all", args, &[])?;
-    let answers = reply.get("answers").and_then(Value::as_array).cloned().unwrap_or_default();
+    let answers = Vec::from_iter(reply.objects("answers"));
     let rows = Vec::from_iter(answers.iter().map(answer));
     let printed = print(&args.client, reply, failure, |_| aligned(&rows));
-    match answers.iter().filter(|answer| answer.get("error").is_some()).count() {
+    match answers.iter().filter(|answer| answer.has("error")).count() {
         0 => printed,
         failed => Err(Failure::Failed(format!("{failed} of {} handlers failed", answers.len()))),
     }
 }
 
-fn answer(answer: &Value) -> Vec<Cell> {
-    let outcome = match answer.get("error") {
-        Some(error) => format!("error: {}", printable(&error_text(error))),
-        None => shown_json(answer["result"].clone()),
+fn answer(answer: &Object) -> Vec<Cell> {
+    let outcome = match answer.object("error") {
+        Some(error) => format!("error: {}", printable(&error_text(&error))),
+        None => printable_json(json_of(answer, "result").to_owned()),
     };
-    vec![Cell::left(printable(answer["name"].as_str().unwrap_or_default())), Cell::left(outcome)]
+    vec![Cell::left(printable(&answer.text("name").unwrap_or_default())), Cell::left(outcome)]
 }
 
 /// Sends a message to every handler of an action, and prints how many accepted it.
@@ -88,8 +88,8 @@ pub fn tell_all(args: &CallArgs) -> Result<(), Failure> {
 fn call(
     request: &str,
     args: &CallArgs,
-    options: &[(&'static str, Value)],
-) -> Result<Map<String, Value>, Failure> {
+    options: &[(&'static str, Field)],
+) -> Result<Object, Failure> {
     let message = service::typed_message(&args.pattern, args.message.as_deref())
         .map_err(|error| Failure::Usage(error.to_string()))?;
     let timeout = args.timeout.into_iter().chain(message.timeout()).min();
@@ -102,9 +102,11 @@ fn call(
         None => default_timeout(&mut client)?,
     };
     client.allow(wait)?;
+    let data = json_text::compact(args.message.as_deref().unwrap_or("{}"))
+        .map_err(|error| Failure::Usage(format!("the data is not JSON: {error}")))?;
     let fields = [
         ("message", message.pattern().clone().into()),
-        ("data", message.data().clone().into()),
+        ("data", Field(data)),
         ("timeout_ms", args.timeout.map(whole_milliseconds).into()),
         ("deadline_ms", deadline.map(whole_milliseconds).into()),
         (
@@ -121,23 +123,27 @@ fn call(
 /// Asks the agent for its `service.timeout` setting.
 fn default_timeout(client: &mut Client) -> Result<Duration, Failure> {
     let health = client.request("health", &[])?;
-    let millis = health.get("call_timeout_ms").and_then(Value::as_u64);
+    let millis = health.get("call_timeout_ms").as_u64();
     Ok(Duration::from_millis(millis.unwrap_or_default()))
 }
 
-fn print_field(args: &CallArgs, reply: Map<String, Value>, field: &str) -> Result<(), Failure> {
+fn print_field(args: &CallArgs, reply: Object, field: &str) -> Result<(), Failure> {
     print(&args.client, reply, failure, |reply| {
-        vec![shown_json(reply.get(field).cloned().unwrap_or_default())]
+        vec![printable_json(json_of(reply, field).to_owned())]
     })
 }
 
-fn failure(error: &Value) -> Failure {
+fn failure(error: &Object) -> Failure {
     let shown = error_text(error);
-    if error["code"] == "invalid_message" { Failure::Usage(shown) } else { Failure::Failed(shown) }
+    if error.get("code") == "invalid_message" {
+        Failure::Usage(shown)
+    } else {
+        Failure::Failed(shown)
+    }
 }
 
-fn error_text(error: &Value) -> String {
-    let text = |field: &str| error[field].as_str().unwrap_or_default();
+fn error_text(error: &Object) -> String {
+    let text = |field: &str| error.text(field).unwrap_or_default();
     format!("{} ({})", text("message"), text("code"))
 }
 

@@ -6,17 +6,17 @@ use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use grapevine_embed::{unix_milliseconds, whole_milliseconds};
-use serde_json::{Map, Value};
 
 use super::discovery::shared_view::SharedView;
 use super::scope::{Scope, is_missing};
 use super::{
-    PART_BYTES, aligned, backup, note, nothing, plain_text, print, table_text, values, watch,
+    PART_BYTES, aligned, backup, escaped, note, nothing, print, table_text, values, watch,
 };
 use crate::args::{ClientArgs, ControlArgs, SharedCommand, SharedWriteArgs};
-use crate::client::{Client, field_of, refused};
+use crate::client::{Client, Field, field_of, refused};
 use crate::failure::Failure;
 use crate::input;
+use crate::json_text::Object;
 use crate::plain;
 use crate::protocol::shared::ExportedEntry;
 use crate::table::Cell;
@@ -30,7 +30,7 @@ pub fn run(command: SharedCommand) -> Result<(), Failure> {
             let ttl_ms = ttl.map(whole_milliseconds);
             let fields = vec![
                 ("key", key.as_str().into()),
-                ("value", values::read_for(&key, value)?),
+                ("value", values::read_for(&key, value, args.client.json)?),
                 ("ttl_ms", ttl_ms.into()),
             ];
             write("shared_set", fields, &args)
@@ -62,7 +62,7 @@ fn delete(key: &str, mut args: SharedWriteArgs) -> Result<(), Failure> {
     print(&args.client, reply, refused, nothing)
 }
 
-fn write(name: &str, fields: Vec<(&str, Value)>, args: &SharedWriteArgs) -> Result<(), Failure> {
+fn write(name: &str, fields: Vec<(&str, Field)>, args: &SharedWriteArgs) -> Result<(), Failure> {
     let client = Client::connect(args.client.agent.control.as_deref())?;
     print(&args.client, write_and_wait(client, name, fields, args)?, refused, nothing)
 }
@@ -70,10 +70,10 @@ fn write(name: &str, fields: Vec<(&str, Value)>, args: &SharedWriteArgs) -> Resu
 fn write_and_wait(
     mut client: Client,
     name: &str,
-    mut fields: Vec<(&str, Value)>,
+    mut fields: Vec<(&str, Field)>,
     args: &SharedWriteArgs,
-) -> Result<Map<String, Value>, Failure> {
-    fields.push(("wait", Value::Bool(!args.no_wait)));
+) -> Result<Object, Failure> {
+    fields.push(("wait", (!args.no_wait).into()));
     fields.push(("timeout_ms", whole_milliseconds(args.timeout).into()));
     client.allow(args.timeout)?;
     client.exchange(name, &fields)
@@ -89,14 +89,14 @@ fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
     let mut part = Vec::new();
     let mut part_bytes = 0;
     for (index, entry) in entries.iter().enumerate() {
-        let entry = serde_json::to_value(entry).map_err(Failure::failed)?;
-        let bytes = entry.to_string().len();
+        let entry = serde_json::to_string(entry).map_err(Failure::failed)?;
+        let bytes = entry.len();
         if part_bytes + bytes > PART_BYTES {
             let full = std::mem::take(&mut part);
             let fields =
-                [("entries", full.into()), ("offset", offset.into()), ("more", true.into())];
+                [("entries", Field::list(&full)), ("offset", offset.into()), ("more", true.into())];
             let reply = client.exchange("shared_import", &fields)?;
-            if reply.contains_key("error") {
+            if reply.has("error") {
                 return print(&args.client, reply, refused, nothing);
             }
             offset = index;
@@ -105,18 +105,18 @@ fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
         part.push(entry);
         part_bytes += bytes;
     }
-    let fields = vec![("entries", part.into()), ("offset", offset.into())];
+    let fields = vec![("entries", Field::list(&part)), ("offset", offset.into())];
     let mut reply = write_and_wait(client, "shared_import", fields, args)?;
-    if !reply.contains_key("error") {
-        reply.insert("imported".to_owned(), entries.len().into());
-        reply.insert("skipped".to_owned(), expired.into());
+    if !reply.has("error") {
+        reply.insert("imported", entries.len().to_string());
+        reply.insert("skipped", expired.to_string());
     }
     let noun = if entries.len() == 1 { "key" } else { "keys" };
     let mut summary = format!("imported {} {noun}", entries.len());
     if expired > 0 {
         summary += &format!(", and skipped {expired} that expired after the backup");
     }
-    let failure = |error: &Value| match error["code"].as_str() {
+    let failure = |error: &Object| match error.get("code").as_str() {
         // The agent's message names only one of the keys.
         Some("not_replicated") => Failure::failed(
             "the keys were imported, but no other member has all of them yet; check that another \
@@ -146,8 +146,8 @@ fn export(prefix: &str, allow_stale: bool, agent: &ControlArgs) -> Result<(), Fa
     let mut client = Client::connect(agent.control.as_deref())?;
     let fields = [("prefix", prefix.into()), ("backup", (!allow_stale).into())];
     let reply = client.exchange("shared_export", &fields)?;
-    if let Some(error) = reply.get("error") {
-        return Err(refused(error));
+    if let Some(error) = reply.object("error") {
+        return Err(refused(&error));
     }
     let entries: Vec<ExportedEntry> = field_of(reply, "entries")?;
     if entries.is_empty() && !prefix.is_empty() {
@@ -163,7 +163,7 @@ fn list(prefix: &str, args: &ClientArgs) -> Result<(), Failure> {
     let mut client = Client::connect(args.agent.control.as_deref())?;
     let fields = [("prefix", prefix.into()), ("backup", false.into())];
     let reply = client.exchange("shared_export", &fields)?;
-    if reply.contains_key("error") {
+    if reply.has("error") {
         return print(args, reply, refused, nothing);
     }
     let entries: Vec<ExportedEntry> = field_of(reply, "entries")?;
@@ -183,7 +183,7 @@ fn list(prefix: &str, args: &ClientArgs) -> Result<(), Failure> {
 
 /// A key with its value, its origin, and what is left of its TTL.
 fn row(entry: ExportedEntry) -> Vec<Cell> {
-    let key = plain_text(&entry.key.into());
+    let key = escaped(&entry.key);
     let value = table_text(&entry.msgpack.to_json());
     let origin = plain::origin(&entry.writer, entry.written_ms);
     let ttl = entry.ttl_ms.map(|ms| format!("for {}", plain::duration(Duration::from_millis(ms))));

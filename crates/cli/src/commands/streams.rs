@@ -1,20 +1,21 @@
 //! The commands that print a stream: `events`, `watch`, `shared watch` and `subscribe`.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, BufWriter, IsTerminal, Write};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::json;
 
 use super::link::Link;
 use super::scope::Scope;
-use super::{PART_BYTES, json, note, plain_text};
+use super::{PART_BYTES, json_of, note, plain_text};
 use crate::args::ClientArgs;
 use crate::client::{Client, accepted};
 use crate::failure::Failure;
+use crate::json_text::Object;
 use crate::lines::wait_for_hang_up;
-use crate::plain;
+use crate::plain::{self, printable_json};
 
 /// A subscriber that has heard nothing for this long asks whether the agent is still there.
 const PROBE_AFTER: Duration = Duration::from_secs(5);
@@ -40,7 +41,12 @@ pub fn print(stream: Stream<'_>, args: &ClientArgs) -> Result<(), Failure> {
     let mut known = Known::default();
     let mut resume = false;
     let mut pulse = matches!(stream, Stream::Messages { .. }).then(Pulse::heard);
+    let mut out = BufWriter::new(io::stdout());
     loop {
+        // Lines that have arrived together are printed together.
+        if !link.client().is_some_and(|client| client.has_buffered_line()) {
+            out.flush()?;
+        }
         let is_new = link.connect(|client| {
             known.send(client)?;
             stream.request(client, resume)
@@ -50,13 +56,13 @@ pub fn print(stream: Stream<'_>, args: &ClientArgs) -> Result<(), Failure> {
         }
         resume |= is_new;
         if let Some(line) = link.wait(pulse.and_then(Pulse::deadline)) {
-            if line["event"].as_str().is_some_and(|kind| stream.includes(kind)) {
+            if line.text("event").is_some_and(|kind| stream.includes(&kind)) {
                 known.record(&line);
-                stream.print_line(line, args)?;
+                stream.print_line(&line, args, &mut out)?;
             }
             pulse = pulse.and(Some(Pulse::heard()));
         } else if pulse.as_mut().is_some_and(|pulse| pulse.finds_outage(&mut link)) {
-            stream.print_line(serde_json::json!({"event": "missed", "count": 0}), args)?;
+            stream.print_line(&json!({"event": "missed", "count": 0}).into(), args, &mut out)?;
         }
     }
 }
@@ -115,7 +121,7 @@ impl Stream<'_> {
 
     /// Tells the user if there is a reason to expect no output.
     fn explain_silence(self, client: &mut Client) -> Result<(), Failure> {
-        if client.request("health", &[])?.get("health").is_some_and(|health| health == "joining") {
+        if client.request("health", &[])?.get("health") == "joining" {
             note("waiting for the agent to join; `grapevine wait-joined` shows the cause");
         }
         match self {
@@ -146,19 +152,19 @@ impl Stream<'_> {
         client.request(name, &fields).map(drop)
     }
 
-    fn print_line(self, line: Value, args: &ClientArgs) -> io::Result<()> {
-        let text = match (self, line["count"].as_u64().filter(|_| line["event"] == "missed")) {
-            _ if args.json => json(line),
-            (Stream::Events | Stream::Changes { .. }, _) => plain::event(&line),
-            (Stream::Messages { .. }, None) => plain_text(&line["value"]),
-            (Stream::Messages { .. }, Some(count)) => {
-                note(&missed(count));
-                return Ok(());
-            }
-        };
-        let mut out = io::stdout().lock();
-        writeln!(out, "{text}")?;
-        out.flush()
+    fn print_line(self, line: &Object, args: &ClientArgs, out: &mut impl Write) -> io::Result<()> {
+        let text =
+            match (self, line.get("count").as_u64().filter(|_| line.get("event") == "missed")) {
+                _ if args.json => printable_json(line.to_string()),
+                (Stream::Events | Stream::Changes { .. }, _) => plain::event(line),
+                (Stream::Messages { .. }, None) => plain_text(json_of(line, "value")),
+                (Stream::Messages { .. }, Some(count)) => {
+                    out.flush()?;
+                    note(&missed(count));
+                    return Ok(());
+                }
+            };
+        writeln!(out, "{text}")
     }
 }
 
@@ -168,9 +174,9 @@ impl Stream<'_> {
 struct Known(BTreeMap<[String; 2], String>);
 
 impl Known {
-    fn record(&mut self, line: &Value) {
-        let Some(change) = line["change"].as_str() else { return };
-        let place = ["peer", "key"].map(|field| line[field].to_string());
+    fn record(&mut self, line: &Object) {
+        let Some(change) = line.text("change") else { return };
+        let place = ["peer", "key"].map(|field| json_of(line, field).to_owned());
         if change == "removed" {
             self.0.remove(&place);
         } else {

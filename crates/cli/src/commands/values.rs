@@ -1,19 +1,20 @@
 //! Reads a value from the command line or standard input, and prints one.
 
-use std::io::{self, Write};
+use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
-use grapevine_cluster::support::decode_text;
+use grapevine_cluster::support::{BYTES_KEY, decode_text};
+use grapevine_cluster::{Error, Value};
 use grapevine_embed::value_from_text;
-use serde::Deserialize;
-use serde_json::{Map, Value};
 
 use super::scope::Scope;
-use super::{note, plain_text, print, shown};
+use super::{json_of, note, plain_text, print, shown};
 use crate::args::{GetArgs, ValueArgs};
-use crate::client::Client;
+use crate::client::{Client, Field};
 use crate::failure::Failure;
 use crate::input;
+use crate::json_text::{self, Object};
+use crate::protocol::{ReplyError, line};
 
 /// The most to read from standard input. No setting allows a larger value.
 const MAX_INPUT_MIB: u64 = 16;
@@ -30,23 +31,47 @@ const NOT_ONLY_JSON: &str = "the value is a string, because the input as a whole
 const READ_AS_JSON: &str = "the input was read as JSON, without its formatting; to store the file \
                             exactly, add --raw";
 
-/// Returns the value that the user has given, as JSON for a request.
-pub fn read(args: ValueArgs) -> Result<Value, Failure> {
-    match (args.value.as_str(), args.raw) {
-        ("-", true) => exact(standard_input()?),
-        ("-", false) => piped(&standard_input()?),
-        (text, true) => {
-            if Path::new(text).is_file() {
-                note(NAMES_A_FILE);
-            }
-            Ok(text.into())
+/// Why the user's value is refused.
+enum Refusal {
+    /// The agent would refuse it with this error.
+    TooLarge(ReplyError),
+    Other(Failure),
+}
+
+impl From<Failure> for Refusal {
+    fn from(failure: Failure) -> Refusal {
+        Refusal::Other(failure)
+    }
+}
+
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Refusal {
+        match error {
+            Error::ValueTooLarge { .. } => Refusal::TooLarge(error.into()),
+            error => Refusal::Other(error.into()),
         }
-        (text, false) => typed(text),
+    }
+}
+
+/// Returns the value that the user has given, as JSON for a request. With `--json`, a value that is
+/// too large for any agent gets the error reply that a slightly smaller one would.
+pub fn read(args: ValueArgs, prints_json: bool) -> Result<Field, Failure> {
+    match given(&args) {
+        Ok(value) => Ok(Field::of(&value)),
+        Err(Refusal::Other(failure)) => Err(failure),
+        Err(Refusal::TooLarge(error)) => {
+            if prints_json {
+                // The command fails, whether or not anyone reads the reply.
+                let reply = line(&serde_json::json!({"error": error}));
+                let _ = io::stdout().write_all(reply.as_bytes());
+            }
+            Err(Failure::Refused(error.message))
+        }
     }
 }
 
 /// Reads the value for a key, unless the two arguments look like `a=1 b=2`.
-pub fn read_for(key: &str, args: ValueArgs) -> Result<Value, Failure> {
+pub fn read_for(key: &str, args: ValueArgs, prints_json: bool) -> Result<Field, Failure> {
     // Base64 ends with `=`.
     let is_entry = |text: &str| {
         text.starts_with(char::is_alphanumeric) && text.trim_end_matches('=').contains('=')
@@ -58,60 +83,67 @@ pub fn read_for(key: &str, args: ValueArgs) -> Result<Value, Failure> {
                 .to_owned(),
         ));
     }
-    read(args)
+    read(args, prints_json)
 }
 
 /// Prints the value of a key.
 pub fn get(args: &GetArgs, scope: Scope, key: &str, peer: Option<&str>) -> Result<(), Failure> {
     let mut client = Client::connect(args.client.agent.control.as_deref())?;
     let fields = [("key", key.into()), ("peer", peer.into())];
-    let mut reply = client.exchange(scope.get_request(), &fields)?;
-    if !args.raw || reply.contains_key("error") {
-        let failure = |error: &Value| scope.explain_get(&mut client, key, error);
+    let reply = client.exchange(scope.get_request(), &fields)?;
+    if !args.raw || reply.has("error") {
+        let failure = |error: &Object| scope.explain_get(&mut client, key, error);
         return print(&args.client, reply, failure, lines);
     }
-    let json = reply.remove("value").unwrap_or_default();
-    let value = grapevine_cluster::Value::deserialize(&json).map_err(Failure::failed)?;
-    let bytes = match value.decode::<Vec<u8>>() {
-        Ok(bytes) if !json.is_array() => bytes,
-        _ => plain_text(&json).into_bytes(),
-    };
+    let json = json_of(&reply, "value");
+    let may_be_bytes = json.starts_with('"') || json.starts_with(&format!(r#"{{"{BYTES_KEY}""#));
+    let value = may_be_bytes.then(|| serde_json::from_str::<Value>(json).ok()).flatten();
+    let bytes = value.and_then(|value| value.decode::<Vec<u8>>().ok());
+    let bytes = bytes.unwrap_or_else(|| plain_text(json).into_bytes());
     let mut out = io::stdout().lock();
     out.write_all(&bytes)?;
     Ok(out.flush()?)
 }
 
-pub fn to_json(value: grapevine_cluster::Value) -> Value {
-    serde_json::to_value(value).unwrap_or_default()
+fn given(args: &ValueArgs) -> Result<Value, Refusal> {
+    match (args.value.as_str(), args.raw) {
+        ("-", true) => exact(&standard_input()?),
+        ("-", false) => piped(&standard_input()?),
+        (text, true) => {
+            if Path::new(text).is_file() {
+                note(NAMES_A_FILE);
+            }
+            Ok(Value::encode(text)?)
+        }
+        (text, false) => typed(text),
+    }
 }
 
-fn exact(bytes: Vec<u8>) -> Result<Value, Failure> {
-    match String::from_utf8(bytes) {
-        Ok(text) => Ok(text.into()),
-        Err(binary) => Ok(to_json(grapevine_cluster::Value::encode(binary.as_bytes())?)),
-    }
+fn exact(bytes: &[u8]) -> Result<Value, Refusal> {
+    Ok(str::from_utf8(bytes).map_or_else(|_| Value::encode(bytes), Value::encode)?)
 }
 
 /// A single line loses the white space around it, such as the newline that `echo` and `get` add. A
 /// longer text keeps it.
-fn piped(bytes: &[u8]) -> Result<Value, Failure> {
+fn piped(bytes: &[u8]) -> Result<Value, Refusal> {
     let text = decode_text(bytes).map_err(|_| {
         Failure::failed("standard input is not UTF-8 text; add --raw to store it as bytes")
     })?;
     if text.is_empty() {
         // The command that feeds the pipe has probably failed.
-        return Err(Failure::failed("standard input is empty; add --raw to store an empty value"));
+        let problem = "standard input is empty; add --raw to store an empty value";
+        return Err(Failure::failed(problem).into());
     }
     let line = text.trim();
     if !line.contains('\n') {
         let value = typed(line)?;
-        if value == line && line != text.trim_end_matches(['\r', '\n']) {
+        if value.as_str() == Some(line) && line != text.trim_end_matches(['\r', '\n']) {
             note(TRIMMED);
         }
         return Ok(value);
     }
-    let value = to_json(value_from_text(&text)?);
-    if value != *text {
+    let value = value_from_text(&text)?;
+    if value.as_str() != Some(&text) {
         note(READ_AS_JSON);
     } else if text.lines().any(|line| line.starts_with(['{', '['])) {
         note(NOT_ONLY_JSON);
@@ -119,29 +151,31 @@ fn piped(bytes: &[u8]) -> Result<Value, Failure> {
     Ok(value)
 }
 
-fn typed(text: &str) -> Result<Value, Failure> {
-    let value = to_json(value_from_text(text)?);
-    if value.is_string() && text.parse::<serde_json::Number>().is_ok() {
+fn typed(text: &str) -> Result<Value, Refusal> {
+    let value = value_from_text(text)?;
+    if value.as_str().is_some() && text.parse::<serde_json::Number>().is_ok() {
         note(KEPT_AS_TEXT);
     }
-    if value.is_string() && text.to_ascii_lowercase().parse::<bool>().is_ok() {
+    if value.as_str().is_some() && text.to_ascii_lowercase().parse::<bool>().is_ok() {
         note(NOT_A_BOOLEAN);
     }
     Ok(value)
 }
 
-fn standard_input() -> Result<Vec<u8>, Failure> {
-    input::bytes(io::stdin(), MAX_INPUT_MIB)
-        .map_err(|error| Failure::Failed(format!("cannot read standard input: {error}")))
+fn standard_input() -> Result<Vec<u8>, Refusal> {
+    input::bytes(io::stdin(), MAX_INPUT_MIB).map_err(|error| {
+        let text = format!("cannot read standard input: {error}");
+        match error.kind() {
+            ErrorKind::FileTooLarge => Refusal::TooLarge(ReplyError::new("value_too_large", text)),
+            _ => Refusal::Other(Failure::Failed(text)),
+        }
+    })
 }
 
-fn lines(reply: &Map<String, Value>) -> Vec<String> {
-    match reply.get("value") {
-        // Scripts need the string without quotes, and a text file without a second newline.
-        Some(Value::String(text)) => {
-            let text = shown(text);
-            vec![text.strip_suffix('\n').unwrap_or(&text).to_owned()]
-        }
-        value => value.map(plain_text).into_iter().collect(),
-    }
+fn lines(reply: &Object) -> Vec<String> {
+    let Some(json) = reply.json("value") else { return Vec::new() };
+    let Some(text) = json_text::string(json) else { return vec![plain_text(json)] };
+    // Scripts need the string without quotes, and a text file without a second newline.
+    let text = shown(&text);
+    vec![text.strip_suffix('\n').unwrap_or(&text).to_owned()]
 }

@@ -17,6 +17,7 @@ use grapevine_service::{IncomingCall, ServiceEvent};
 use log::Level;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::de::value::MapDeserializer;
 use serde_json::value::RawValue;
 
 use crate::plain::printable_json;
@@ -33,8 +34,8 @@ pub type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
 /// Reads the fields of the request with this name.
 pub fn fields_of<T: DeserializeOwned>(name: &str, fields: Fields<'_>) -> Result<T, ReplyError> {
-    let parsed = serde_json::to_string(&fields).and_then(|text| serde_json::from_str(&text));
-    parsed.map_err(|error| bad_fields(name, &error))
+    T::deserialize(MapDeserializer::new(fields.into_iter()))
+        .map_err(|error| bad_fields(name, &error))
 }
 
 pub fn bad_fields(name: &str, error: &serde_json::Error) -> ReplyError {

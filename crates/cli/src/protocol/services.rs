@@ -37,9 +37,6 @@ impl ReplyError {
     /// Converts the error for a pattern that cannot be served.
     pub fn of_serving(error: Error) -> ReplyError {
         match error {
-            Error::TooManyActions { .. } => {
-                ReplyError::new("bad_request", format!("serve: {error}"))
-            }
             Error::ValueTooLarge { len, limit, .. } => {
                 let text = format!(
                     "the patterns that this agent offers would take {len} bytes; the maximum is \

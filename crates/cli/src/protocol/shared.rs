@@ -6,7 +6,6 @@
 use base64ct::{Base64, Encoding};
 use grapevine_cluster::{SharedEntry, Value};
 use grapevine_embed::{unix_milliseconds, whole_milliseconds};
-use grapevine_service::json;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// An entry in the reply to `shared_export`.
@@ -47,9 +46,8 @@ impl From<SharedEntry> for ExportedEntry {
 
 impl Encoded {
     /// The value as a client reads it in other replies.
-    pub fn to_json(&self) -> serde_json::Value {
-        // Without the detour through text, a 32-bit 0.7 would become 0.699999988079071.
-        serde_json::to_vec(&self.0).and_then(json::parse).unwrap_or_default()
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(&self.0).unwrap_or_else(|_| "null".to_owned())
     }
 }
 

@@ -37,6 +37,8 @@ mod seeds;
 mod services;
 mod settings;
 mod shared;
+#[cfg(target_os = "linux")]
+mod sizes;
 mod subscribers;
 #[cfg(target_os = "linux")]
 mod system;

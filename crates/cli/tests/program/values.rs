@@ -133,3 +133,10 @@ fn calls_refuse_numbers_that_would_change() {
         assert_eq!(talk.reply()["error"]["code"], json!("invalid_message"));
     }
 }
+
+#[test]
+fn keys_prints_one_line_for_each_key() {
+    let agent = Agent::start(&[]);
+    agent.connect().done(json!({"do": "set", "key": "a\nb\\n", "value": 1}));
+    assert_eq!(agent.run(&["keys"]).done(), "a\\nb\\\\n\n");
+}

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use grapevine_cluster::{Error, MemberFilter, Name, Node, PeerAddr, SetOptions};
-use grapevine_embed::{Filter, value_from_json};
+use grapevine_embed::{Filter, value_for};
 use grapevine_service::{self as service, ActError, ServiceInfo};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -260,7 +260,7 @@ pub fn set(
     client: Client,
     Set { key, value, ttl_ms, restorable }: Set,
 ) -> Result<Reply, ReplyError> {
-    let value = value_from_json(value.get())?;
+    let value = value_for(&agent.node, value.get())?;
     let ttl = ttl_ms.map(Duration::from_millis);
     let kind = if restorable { Kind::Set } else { Kind::Final };
     let write = |node: &Node| node.set_with(&key, value, SetOptions::new().ttl(ttl));
@@ -273,7 +273,7 @@ pub fn announce(
     client: Client,
     Announce { key, value }: Announce,
 ) -> Result<Reply, ReplyError> {
-    let value = value_from_json(value.get())?;
+    let value = value_for(&agent.node, value.get())?;
     agent.own_keys.lock().announce(&agent.quotas.held_bytes, client, &key, value)
 }
 
@@ -282,7 +282,8 @@ pub fn update(
     client: Client,
     Update { set, delete, restorable }: Update,
 ) -> Result<Reply, ReplyError> {
-    let values = set.iter().map(|(key, value)| Ok((&**key, Some(value_from_json(value.get())?))));
+    let values =
+        set.iter().map(|(key, value)| Ok((&**key, Some(value_for(&agent.node, value.get())?))));
     let values: Vec<_> = values.collect::<Result<_, Error>>()?;
     let changes = delete.iter().map(|key| (&**key, None)).chain(values).collect();
     let kind = if restorable { Kind::Set } else { Kind::Final };

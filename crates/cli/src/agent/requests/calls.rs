@@ -10,6 +10,7 @@ use serde_json::value::RawValue;
 
 use crate::agent::running::Agent;
 use crate::agent::state::resume::SETTLE_TIME;
+use crate::json_text;
 use crate::protocol::{Fields, RESTORE_TIME, Reply, ReplyError, bad_fields, fields_of};
 
 /// The minimum pause before retrying a call whose action wasn't found.
@@ -32,38 +33,37 @@ pub struct Act {
     deadline: Option<Duration>,
     /// The call that `for_call` named when the request was read.
     context: Option<Context>,
-    /// The size of the request.
-    pub bytes: usize,
     /// Whether the client has outlived an earlier agent.
     pub is_resumed: bool,
 }
 
 #[derive(Deserialize)]
-struct Subject {
-    /// An object, or a string like `role:api,cmd:add`.
-    message: Box<RawValue>,
-    /// Additional message fields.
-    data: Option<Box<RawValue>>,
+struct Deadline {
     deadline_ms: Option<u64>,
 }
 
 impl Act {
-    pub fn parse(kind: CallKind, request: &str, fields: Fields<'_>) -> Result<Act, ReplyError> {
-        let bytes = fields.values().map(|value| value.get().len()).sum();
-        let is_subject =
-            |(name, _): &(String, _)| ["message", "data", "deadline_ms"].contains(&&**name);
-        let (subject, options): (Fields<'_>, _) = fields.into_iter().partition(is_subject);
-        let Subject { message, data, deadline_ms } = fields_of(request, subject)?;
+    pub fn parse(
+        kind: CallKind,
+        request: &str,
+        mut options: Fields<'_>,
+    ) -> Result<Act, ReplyError> {
+        // An object, or a string like `role:api,cmd:add`.
+        let message = options.remove("message");
+        let message = message
+            .ok_or_else(|| bad_fields(request, &serde::de::Error::missing_field("message")))?;
+        let data = options.remove("data").map(RawValue::get).filter(|data| *data != "null");
+        let Deadline { deadline_ms } =
+            fields_of(request, options.remove_entry("deadline_ms").into_iter().collect())?;
         if let Some(custom) = options.get("custom") {
             service::json::check_exact(custom.get()).map_err(ActError::invalid_message)?;
         }
         let options =
             CallOptions::with_routing(options).map_err(|error| bad_fields(request, &error))?;
-        let pattern: String =
-            serde_json::from_str(message.get()).unwrap_or_else(|_| message.to_string());
-        let message = service::message(&pattern, data.as_deref().map(RawValue::get))?;
+        let pattern = json_text::string(message.get());
+        let message = service::message(pattern.as_deref().unwrap_or(message.get()), data)?;
         let deadline = deadline_ms.map(Duration::from_millis);
-        Ok(Act { kind, message, options, deadline, context: None, bytes, is_resumed: false })
+        Ok(Act { kind, message, options, deadline, context: None, is_resumed: false })
     }
 
     /// Whether a handler makes this call.

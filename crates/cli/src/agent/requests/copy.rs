@@ -7,9 +7,9 @@
 //! that depend on them. So a client that falls back on its copy doesn't go back to an older value.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{io, iter};
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded};
 use grapevine_cluster::{EventFilter, SharedEntry, Watch};
@@ -95,7 +95,7 @@ impl ClientCopy {
             || self.resumed.is_empty() && agent.shared.wait_readable(Duration::ZERO).is_ok();
         if is_current {
             // If the client has disconnected, the stream finds that out too.
-            let _ = self.write(agent, MAX_AHEAD);
+            let _ = self.write(agent);
         }
     }
 
@@ -106,7 +106,7 @@ impl ClientCopy {
         // Without a family, nothing else would tell that the node has stopped.
         let end = agent.node.subscribe(EventFilter::all().kinds([]));
         while !client.is_gone() && end.try_recv() == Err(TryRecvError::Empty) {
-            self.write(agent, 1)?;
+            self.write(agent)?;
             let changes: Vec<Receiver<()>> =
                 self.families.lock().values().flatten().map(|it| it.readable().clone()).collect();
             let mut signals = vec![client.gone(), end.readable(), &self.added.1];
@@ -114,30 +114,26 @@ impl ClientCopy {
             wait_for_any(&signals);
         }
         // The node may have stopped with changes that the client doesn't have yet.
-        self.write(agent, MAX_AHEAD)
+        self.write(agent)
     }
 
-    /// Writes new families, and up to `limit` changes to each of the others.
-    fn write(&self, agent: &Agent, limit: usize) -> io::Result<()> {
+    /// Writes new families, and up to [`MAX_AHEAD`] changes to each of the others.
+    fn write(&self, agent: &Agent) -> io::Result<()> {
         for (prefix, watch) in self.families.lock().iter_mut() {
             let Some(watch) = watch else {
                 *watch = Some(self.write_family(agent, prefix)?);
                 continue;
             };
-            for change in watch.try_iter().take(limit) {
-                self.writer.write(&change_line(change))?;
-            }
+            self.writer.write_all(watch.try_iter().take(MAX_AHEAD).map(change_line))?;
         }
         Ok(())
     }
 
     fn write_family(&self, agent: &Agent, prefix: &str) -> io::Result<Watch<SharedEntry>> {
         let watch = agent.shared.watch_writes(prefix);
-        self.writer.write(&line(&json!({"event": "copying", "prefix": prefix})))?;
-        while let Some(change) = watch.next_found() {
-            self.writer.write(&change_line(change))?;
-        }
-        self.writer.write(&line(&json!({"event": "copied", "prefix": prefix})))?;
+        let mark = |event: &str| iter::once(line(&json!({"event": event, "prefix": prefix})));
+        let found = iter::from_fn(|| watch.next_found()).map(change_line);
+        self.writer.write_all(mark("copying").chain(found).chain(mark("copied")))?;
         Ok(watch)
     }
 }

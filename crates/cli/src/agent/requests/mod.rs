@@ -15,4 +15,5 @@ pub mod import;
 pub mod keyring;
 pub mod offers;
 pub mod shared;
+mod size;
 pub mod request;

@@ -4,7 +4,7 @@ use std::fmt::{self, Display};
 
 use grapevine_service::json;
 use serde::Deserialize;
-use serde::de::{Deserializer, MapAccess, Visitor};
+use serde::de::{self, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use strum::{EnumDiscriminants, EnumString, IntoStaticStr, VariantNames};
 
@@ -13,11 +13,14 @@ use crate::agent::requests::copy::SharedCopy;
 use crate::agent::requests::import::Import;
 use crate::agent::requests::joining::WhenJoined;
 use crate::agent::requests::keyring;
-use crate::agent::requests::{answer, offers, shared, streams};
+use crate::agent::requests::{answer, offers, shared, size, streams};
 use crate::agent::state::key_file::Change;
 use crate::agent::state::{own_keys, resume};
 use crate::lines::Line;
 use crate::protocol::{Fields, ReplyError, fields_of};
+
+/// No request has half as many fields.
+const MAX_FIELDS: usize = 64;
 
 /// Everything that a client can ask for. The `do` field holds the variant's name in snake case.
 ///
@@ -101,6 +104,19 @@ pub struct RequestLine {
     /// The call that a `reply` is for.
     pub replies_to: Option<u64>,
     pub request: Result<Request, ReplyError>,
+    /// An estimate of the memory that the request takes.
+    pub bytes: usize,
+}
+
+/// Reserves the memory for parsing a request's lists and objects, or refuses the request.
+pub type Reserve<'a> = &'a mut dyn FnMut(usize) -> Result<(), ReplyError>;
+
+/// A request whose fields have not been parsed yet.
+struct Unparsed<'a> {
+    id: Box<RawValue>,
+    kind: Result<Kind, ReplyError>,
+    replies_to: Option<u64>,
+    fields: Fields<'a>,
 }
 
 #[derive(Deserialize)]
@@ -172,38 +188,40 @@ impl Request {
 
 impl RequestLine {
     /// Parses a line. If it was cut off, `too_long` gets a suitable error code and explains why.
-    pub fn parse(line: Line<'_>, too_long: impl FnOnce(&'static str) -> ReplyError) -> RequestLine {
+    pub fn parse(
+        line: Line<'_>,
+        too_long: impl FnOnce(&'static str) -> ReplyError,
+        reserve: Reserve<'_>,
+    ) -> RequestLine {
         let bytes = match line {
             Line::Bytes(bytes) => bytes,
             Line::TooLong { start } => {
-                let line = RequestLine::of(first_fields(start));
-                let code = if line.is_call { "message_too_large" } else { "bad_request" };
-                return RequestLine { request: Err(too_long(code)), ..line };
+                let line = Unparsed::of(first_fields(start));
+                let problem = too_long(line.code_if_too_long());
+                return line.refuse(problem);
             }
         };
         let is_altered = json::has_lone_surrogate(bytes)
             && !is_call_with_cut_text(bytes)
             && json::replace_lone_surrogates(bytes);
-        match object(bytes) {
-            Ok(fields) if is_altered => RequestLine::of(fields).refuse_unless_call(),
-            Ok(fields) => RequestLine::of(fields),
-            Err(problem) => {
-                RequestLine { request: Err(problem), ..RequestLine::of(first_fields(bytes)) }
-            }
+        let line = match object(bytes) {
+            Ok(fields) => Unparsed::of(fields),
+            Err(problem) => return Unparsed::of(first_fields(bytes)).refuse(problem),
+        };
+        // Seneca programs expect their calls to go through with lone surrogates, but a key or a
+        // value must not be stored as something else.
+        if is_altered && !line.is_call() && line.replies_to.is_none() {
+            return line.refuse(grapevine_cluster::Error::encode(json::LONE_SURROGATE).into());
+        }
+        match line.reserve(reserve) {
+            Ok(bytes) => line.parse(bytes),
+            Err(problem) => line.refuse(problem),
         }
     }
+}
 
-    /// Handles a line that contained lone surrogates. Seneca programs expect their calls to go
-    /// through anyway, but a key or a value must not be stored as something else.
-    fn refuse_unless_call(mut self) -> RequestLine {
-        if !self.is_call && self.replies_to.is_none() {
-            self.request =
-                Err(grapevine_cluster::Error::encode(json::LONE_SURROGATE.to_owned()).into());
-        }
-        self
-    }
-
-    fn of(mut fields: Fields<'_>) -> RequestLine {
+impl<'a> Unparsed<'a> {
+    fn of(mut fields: Fields<'a>) -> Unparsed<'a> {
         let id = fields.remove("id").map(RawValue::to_owned).unwrap_or_default();
         let name: Result<String, _> = match fields.remove("do") {
             Some(name) => serde_json::from_str(name.get()).map_err(|_| bad("`do` is not a string")),
@@ -213,12 +231,54 @@ impl RequestLine {
         let kind = name.and_then(|name| name.parse().map_err(|_| unknown(&name)));
         let may_be_reply = is_unnamed || matches!(kind, Ok(Kind::Reply));
         let call = fields.get("call").filter(|_| may_be_reply);
-        RequestLine {
-            id,
-            is_call: matches!(kind, Ok(Kind::Act | Kind::ActAll | Kind::TellAll)),
-            replies_to: call.and_then(|call| call.get().parse().ok()),
-            request: kind.and_then(|kind| Request::parse(kind, fields)),
+        Unparsed { id, kind, replies_to: call.and_then(|call| call.get().parse().ok()), fields }
+    }
+
+    fn is_call(&self) -> bool {
+        matches!(self.kind, Ok(Kind::Act | Kind::ActAll | Kind::TellAll))
+    }
+
+    /// The code that the request would get if it were too large, but just fit into a line.
+    fn code_if_too_long(&self) -> &'static str {
+        match self.kind {
+            _ if self.is_call() => "message_too_large",
+            Ok(
+                Kind::Set
+                | Kind::Update
+                | Kind::Announce
+                | Kind::SharedSet
+                | Kind::SharedImport
+                | Kind::Publish,
+            ) => "value_too_large",
+            _ => "bad_request",
         }
+    }
+
+    /// Reserves the memory for the request's items, and returns the size of the whole request.
+    fn reserve(&self, reserve: Reserve<'_>) -> Result<usize, ReplyError> {
+        let kind = self.kind.clone()?;
+        let Some(item_bytes) = size::item_bytes(&self.fields) else {
+            let code = if kind == Kind::Update { "update_too_large" } else { "bad_request" };
+            let name: &str = kind.into();
+            let text =
+                format!("{name}: the request has over {} items; send fewer", size::MAX_ITEMS);
+            return Err(ReplyError::new(code, text));
+        };
+        reserve(item_bytes)?;
+        Ok(item_bytes + self.fields.values().map(|value| value.get().len()).sum::<usize>())
+    }
+
+    fn parse(self, bytes: usize) -> RequestLine {
+        let is_call = self.is_call();
+        let Unparsed { id, kind, replies_to, fields } = self;
+        let request = kind.and_then(|kind| Request::parse(kind, fields));
+        RequestLine { id, is_call, replies_to, request, bytes }
+    }
+
+    fn refuse(self, problem: ReplyError) -> RequestLine {
+        let is_call = self.is_call();
+        let Unparsed { id, replies_to, .. } = self;
+        RequestLine { id, is_call, replies_to, request: Err(problem), bytes: 0 }
     }
 }
 
@@ -228,7 +288,7 @@ fn is_call_with_cut_text(line: &[u8]) -> bool {
     let Ok(fields) = object(line) else { return false };
     let mut parts = ["message", "data"].into_iter().filter_map(|name| fields.get(name));
     let is_cut = parts.any(|part| json::has_lone_surrogate(part.get().as_bytes()));
-    is_cut && !fields.contains_key("at_least") && RequestLine::of(fields).is_call
+    is_cut && !fields.contains_key("at_least") && Unparsed::of(fields).is_call()
 }
 
 fn unknown(name: &str) -> ReplyError {
@@ -261,15 +321,23 @@ fn object(bytes: &[u8]) -> Result<Fields<'_>, ReplyError> {
     if bytes.trim_ascii_start().starts_with(b"\"") {
         return Err(no_object(&"it is a string"));
     }
-    serde_json::from_slice(bytes)
-        .map_err(|error| no_object(if error.is_data() { &"it is another type" } else { &error }))
+    let mut fields = Fields::new();
+    let mut reader = serde_json::Deserializer::from_slice(bytes);
+    match reader.deserialize_map(FirstFields(&mut fields)).and_then(|()| reader.end()) {
+        Ok(()) => Ok(fields),
+        Err(_) if fields.len() > MAX_FIELDS => {
+            Err(bad(format!("the line has over {MAX_FIELDS} fields; remove the unknown ones")))
+        }
+        Err(error) if error.is_data() => Err(no_object(&"it is another type")),
+        Err(error) => Err(no_object(&error)),
+    }
 }
 
 fn bad(text: impl Into<String>) -> ReplyError {
     ReplyError::new("bad_request", text)
 }
 
-/// Collects the fields of an object up to the first error.
+/// Collects the fields of an object up to the first error, or until there are too many.
 struct FirstFields<'a, 'f>(&'f mut Fields<'a>);
 
 impl<'a> Visitor<'a> for FirstFields<'a, '_> {
@@ -286,6 +354,9 @@ impl<'a> Visitor<'a> for FirstFields<'a, '_> {
             // A number may have been cut off, unless something follows it.
             next = map.next_key()?;
             self.0.insert(name, value);
+            if self.0.len() > MAX_FIELDS {
+                return Err(de::Error::custom("too many fields"));
+            }
         }
         Ok(())
     }

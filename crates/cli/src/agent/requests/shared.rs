@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine_cluster::{Error, SetOptions, SharedWrite, Topic, Value};
-use grapevine_embed::value_from_json;
+use grapevine_embed::value_for;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -104,10 +104,11 @@ pub struct Publish {
 
 impl Task {
     pub fn set(
+        agent: &Agent,
         Set { key, value, ttl_ms, wait, timeout_ms }: Set,
         by: Client,
     ) -> Result<Task, ReplyError> {
-        let value = value_from_json(value.get())?;
+        let value = value_for(&agent.node, value.get())?;
         let operation = Operation::Set { key, value, ttl: ttl_ms.map(Duration::from_millis), by };
         Ok(Task { awaits_copy: wait == Some(true), ..Task::new(operation, timeout_ms) })
     }
@@ -145,7 +146,7 @@ impl Task {
 
     pub fn publish(agent: &Agent, publish: Publish) -> Result<Task, ReplyError> {
         let topic = agent.node.topic(&publish.topic)?;
-        let value = value_from_json(publish.value.get())?;
+        let value = value_for(&agent.node, publish.value.get())?;
         Ok(Task::new(Operation::Publish { topic, value }, publish.timeout_ms))
     }
 

@@ -1,8 +1,7 @@
 //! Requests that start a stream of events, changes or messages. A connection has one at a time.
 
-use std::io;
-use std::thread;
 use std::time::Duration;
+use std::{io, iter, thread};
 
 use crossbeam_channel::{Receiver, TryRecvError, bounded, select_biased};
 use grapevine_cluster::{EventFilter, Topic};
@@ -181,9 +180,7 @@ fn watch<E: Watched + Send + 'static>(
         if agent.node.ensure_running().is_err() {
             return Ok(());
         }
-        for text in known.catch_up(&watch) {
-            writer.write(&text)?;
-        }
+        writer.write_all(known.catch_up(&watch))?;
         write_synced(&watch, client, writer)
     }))
 }
@@ -202,9 +199,10 @@ fn wait_until_settled(agent: &Agent, client: &Requester) -> bool {
 /// Writes events until the client is gone, and then those that are still queued.
 fn write_events(events: &events::Events, client: &Requester, writer: &Writer) -> io::Result<()> {
     while let Some(event) = events.next(client.gone()) {
-        writer.write(&line(&event))?;
+        let queued = iter::from_fn(|| events.try_next());
+        writer.write_batch(line(&event), queued.map(|event| line(&event)))?;
     }
-    events.waiting().iter().try_for_each(|event| writer.write(&line(event)))
+    writer.write_all(events.waiting().iter().map(line))
 }
 
 /// Writes the entries of an incomplete view, and then its changes while `wait` runs. Returns the
@@ -244,10 +242,8 @@ fn write_found<E: Watched>(
     writer: &Writer,
     event: &str,
 ) -> io::Result<()> {
-    while let Some(change) = watch.next_found() {
-        writer.write(&change_line(change))?;
-    }
-    writer.write(&line(&serde_json::json!({"event": event})))
+    let found = iter::from_fn(|| watch.next_found()).map(change_line);
+    writer.write_all(found.chain([line(&serde_json::json!({"event": event}))]))
 }
 
 /// Writes the lines from `next` until `end` disconnects or there are no more.
@@ -261,7 +257,7 @@ fn write_lines(
         select_biased! {
             recv(end) -> _ => return Ok(()),
             recv(readable) -> _ => match next() {
-                Ok(text) => writer.write(&text)?,
+                Ok(text) => writer.write_batch(text, iter::from_fn(|| next().ok()))?,
                 Err(TryRecvError::Empty) => {}
                 Err(TryRecvError::Disconnected) => return Ok(()),
             },

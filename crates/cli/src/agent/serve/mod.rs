@@ -2,7 +2,7 @@
 
 mod jobs;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
@@ -57,9 +57,10 @@ impl Commands {
     ) -> Result<Commands, Failure> {
         shell::check("--serve-jobs", args.serve_jobs, "--serve-timeout", args.serve_timeout)?;
         let mut commands: Vec<(Pattern, String)> = Vec::new();
+        let mut patterns = BTreeSet::new();
         for text in args.serve.iter().filter(|text| !text.trim().is_empty()) {
             let (pattern, command) = split(text)?;
-            if commands.iter().any(|(other, _)| *other == pattern) {
+            if !patterns.insert(pattern.clone()) {
                 return Err(Failure::Usage(format!(
                     "--serve {pattern}=…: the pattern is repeated; remove one of them"
                 )));

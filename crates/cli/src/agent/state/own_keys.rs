@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 use grapevine_cluster::{Error, Node, SetOptions, Value};
-use grapevine_embed::value_from_json;
+use grapevine_embed::value_for;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -205,7 +205,8 @@ impl OwnKeys {
         let mut failed = Vec::new();
         let mut dropped = Vec::new();
         for entry in entries.iter().filter(|entry| entry.ttl_ms != Some(0)) {
-            let value = value_from_json(entry.value.get()).ok().filter(|_| entry.ttl_ms.is_none());
+            let value =
+                value_for(&self.node, entry.value.get()).ok().filter(|_| entry.ttl_ms.is_none());
             let verdict = self.ledger.check(&entry.key, entry.kind(), entry.stamp, value.as_ref());
             let problem = match verdict {
                 Verdict::Superseded if entry.announced => Some(superseded()),
@@ -297,7 +298,7 @@ impl OwnKeys {
     ) -> Result<(), ReplyError> {
         match entries {
             [Restored { key, value, stamp, ttl_ms: None, announced: true }] => {
-                let value = value_from_json(value.get())?;
+                let value = value_for(&self.node, value.get())?;
                 let memory = memory.take(client, announcement_bytes(key, &value))?;
                 let mut others = self.announcements.get(key).into_iter().flatten();
                 let is_latest = others.all(|other| other.stamp <= *stamp);
@@ -308,11 +309,12 @@ impl OwnKeys {
             }
             [Restored { key, value, ttl_ms, announced: false, .. }] => {
                 let options = SetOptions::new().ttl(ttl_ms.map(Duration::from_millis));
-                self.node.set_with(key, value_from_json(value.get())?, options)?;
+                self.node.set_with(key, value_for(&self.node, value.get())?, options)?;
             }
             _ if entries.iter().all(|entry| !entry.announced && entry.ttl_ms.is_none()) => {
-                let changes =
-                    entries.iter().map(|it| Ok((&*it.key, Some(value_from_json(it.value.get())?))));
+                let changes = entries
+                    .iter()
+                    .map(|it| Ok((&*it.key, Some(value_for(&self.node, it.value.get())?))));
                 self.node.update(changes.collect::<Result<_, Error>>()?)?;
             }
             _ => {

@@ -32,9 +32,9 @@ pub struct Quotas {
     pub waits: Quota,
     /// Throttled messages are counted separately, so that they can't crowd out other requests.
     pub messages: Quota,
-    /// Requests that are being read.
+    /// Requests that are being read or parsed.
     pub line_bytes: Quota,
-    /// The messages of calls in progress, unread results, announcements, and the entries of
+    /// Calls and other requests in progress, unread results, announcements, and the entries of
     /// `known` and `shared_import`.
     pub held_bytes: Quota,
 }

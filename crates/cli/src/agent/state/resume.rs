@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_cluster::{Change, Entry, SharedEntry, Watch};
-use grapevine_service::json;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::Number;
 use serde_json::value::RawValue;
 
 use crate::agent::state::quota::Share;
+use crate::json_text;
+use crate::plain::printable_json;
 use crate::protocol::{ReplyError, line};
 
 /// For this long after startup, keys wait for their clients to restore them, and calls on resumed
@@ -63,7 +64,7 @@ pub trait Watched: Serialize {
     fn value(&self) -> &grapevine_cluster::Value;
 
     /// Whether this entry continues the known entry in its place, rather than replacing it.
-    fn continues(&self, known: &Value) -> bool;
+    fn continues(&self, known: &str) -> bool;
 }
 
 impl Watched for Entry {
@@ -76,8 +77,9 @@ impl Watched for Entry {
     }
 
     /// A member with another name may have taken over the address.
-    fn continues(&self, known: &Value) -> bool {
-        known["name"].as_str().is_none_or(|name| self.name == name)
+    fn continues(&self, known: &str) -> bool {
+        let name = json_text::field(known, "name").and_then(json_text::string);
+        name.is_none_or(|name| self.name == name.as_str())
     }
 }
 
@@ -90,7 +92,7 @@ impl Watched for SharedEntry {
         &self.value
     }
 
-    fn continues(&self, _: &Value) -> bool {
+    fn continues(&self, _: &str) -> bool {
         true
     }
 }
@@ -134,18 +136,18 @@ impl KnownView {
     /// Takes the current entries from a new watch, and returns the lines that bring the client up
     /// to date. Removals come first, as they do in a watch.
     pub fn catch_up<E: Watched>(mut self, watch: &Watch<E>) -> impl Iterator<Item = String> {
-        let parse = |known: &str| json::parse(known).unwrap_or_default();
         let mut changes = Vec::new();
         // Once nothing is left to remove, the watch can report the other entries itself.
         while !self.entries.is_empty()
             && let Some(Change::Added(entry)) = watch.next_found()
         {
             let place = entry.place();
-            match self.entries.get(&place).map(|known| parse(known)) {
+            match self.entries.get(&place).cloned() {
                 Some(known) if entry.continues(&known) => {
                     self.entries.remove(&place);
-                    let value = json::parse(line(entry.value())).unwrap_or_default();
-                    if !is_same_value(&known["value"], &value) {
+                    let earlier = json_text::field(&known, "value").unwrap_or("null");
+                    let value = serde_json::to_string(entry.value()).unwrap_or_default();
+                    if !json_text::is_copy(earlier, &value, is_same_number) {
                         changes.push(Change::Updated(entry));
                     }
                 }
@@ -154,10 +156,7 @@ impl KnownView {
         }
         let removals = std::iter::from_fn(move || {
             let (_, known) = self.entries.pop_first()?;
-            let mut known = parse(&known);
-            known["event"] = "change".into();
-            known["change"] = "removed".into();
-            Some(line(&known))
+            Some(removal_line(&known))
         });
         removals.chain(changes.into_iter().map(change_line))
     }
@@ -183,22 +182,20 @@ pub fn change_line<E: Serialize>(change: Change<E>) -> String {
     line(&ChangeLine { change })
 }
 
-/// Compares values that may have been through a client's JSON parser, which can reorder fields and
-/// turn `1.0` into `1`.
-fn is_same_value(known: &Value, current: &Value) -> bool {
-    match (known, current) {
-        (Value::Number(a), Value::Number(b)) if a.is_f64() || b.is_f64() => {
-            a.as_f64() == b.as_f64()
+/// Reports that a known entry is gone.
+fn removal_line(known: &str) -> String {
+    let mut line = r#"{"event":"change","change":"removed""#.to_owned();
+    for (name, json) in json_text::fields(known) {
+        if name != "event" && name != "change" {
+            line.extend([",", &json_text::quoted(&name), ":", json]);
         }
-        (Value::Array(a), Value::Array(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same_value(a, b))
-        }
-        (Value::Object(a), Value::Object(b)) => {
-            let is_in_b = |(key, a)| b.get::<String>(key).is_some_and(|b| is_same_value(a, b));
-            a.len() == b.len() && a.iter().all(is_in_b)
-        }
-        _ => known == current,
     }
+    printable_json(line + "}") + "\n"
+}
+
+/// A client's JSON parser can turn `1.0` into `1`.
+fn is_same_number(known: &Number, current: &Number) -> bool {
+    (known.is_f64() || current.is_f64()) && known.as_f64() == current.as_f64()
 }
 
 #[cfg(test)]

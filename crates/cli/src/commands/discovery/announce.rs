@@ -5,15 +5,16 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::args::AnnounceArgs;
-use crate::client::{Client, field_of, refused};
+use crate::client::{Client, Field, field_of, refused};
 use crate::commands::discovery::Stop;
 use crate::commands::discovery::check::{Check, Health};
 use crate::commands::link::{Link, earliest};
 use crate::commands::values;
 use crate::failure::Failure;
+use crate::json_text::Object;
 
 /// How often to check whether the agent is a duplicate.
 const NAME_CHECK_PERIOD: Duration = Duration::from_secs(1);
@@ -22,7 +23,7 @@ const NAME_CHECK_PERIOD: Duration = Duration::from_secs(1);
 pub fn run(args: AnnounceArgs) -> Result<(), Failure> {
     let mut check = Check::new(&args)?;
     let mut announcer = Announcer {
-        value: values::read_for(&args.key, args.value)?,
+        value: values::read_for(&args.key, args.value, false)?,
         key: args.key,
         link: Link::new(args.agent.control)?,
         stamp: None,
@@ -43,7 +44,7 @@ pub fn run(args: AnnounceArgs) -> Result<(), Failure> {
 
 struct Announcer {
     key: String,
-    value: Value,
+    value: Field,
     /// The connection that holds the key.
     link: Link,
     /// Identifies the current announcement to a restarted agent.
@@ -110,26 +111,28 @@ impl Announcer {
 }
 
 /// Returns the announcement's stamp.
-fn announce(client: &mut Client, key: &str, value: &Value) -> Result<u64, Failure> {
+fn announce(client: &mut Client, key: &str, value: &Field) -> Result<u64, Failure> {
     field_of(client.request("announce", &[("key", key.into()), ("value", value.clone())])?, "stamp")
 }
 
 /// Repeats an announcement. Returns `false` if someone has written the key since.
-fn restore(client: &mut Client, key: &str, value: &Value, stamp: u64) -> Result<bool, Failure> {
-    let entries = json!([{"key": key, "value": value, "stamp": stamp, "announced": true}]);
-    let reply = Value::Object(client.request("restore", &[("entries", entries)])?);
-    match reply.pointer("/failed/0/error") {
+fn restore(client: &mut Client, key: &str, value: &Field, stamp: u64) -> Result<bool, Failure> {
+    let mut entry = Object::from(json!({"key": key, "stamp": stamp, "announced": true}));
+    entry.insert("value", &value.0);
+    let reply = client.request("restore", &[("entries", Field::list(&[entry.to_string()]))])?;
+    let failed = reply.objects("failed").next();
+    match failed.and_then(|failed| failed.object("error")) {
         None => Ok(true),
-        Some(error) if error["code"] == "superseded" => Ok(false),
-        Some(error) => Err(refused(error)),
+        Some(error) if error.get("code") == "superseded" => Ok(false),
+        Some(error) => Err(refused(&error)),
     }
 }
 
 /// Returns `None` if the agent can't tell yet.
 fn is_duplicate(client: &mut Client) -> Option<bool> {
     let reply = client.request("health", &[]).ok()?;
-    if reply.get("health")? == "joining" {
+    if reply.text("health")? == "joining" {
         return None;
     }
-    reply.get("duplicate")?.as_bool()
+    reply.get("duplicate").as_bool()
 }

@@ -4,8 +4,6 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
-
 use crate::args::WatchArgs;
 use crate::client::Client;
 use crate::commands::discovery::{Run, Stop, verdict};
@@ -13,6 +11,7 @@ use crate::commands::link::{Link, RETRY_PAUSE, earliest};
 use crate::commands::note;
 use crate::commands::scope::Scope;
 use crate::failure::Failure;
+use crate::json_text::Object;
 use crate::shell::{self, FINISH_TIME};
 
 /// A burst of changes is over after this much silence.
@@ -31,7 +30,7 @@ pub trait View {
     fn subscribe(&mut self, events: &mut Client, prefix: &str) -> Result<(), Failure>;
 
     /// Records one of those events.
-    fn observe(&mut self, event: &Value);
+    fn observe(&mut self, event: &Object);
 
     /// When to refresh again even if no event arrives.
     fn next_refresh(&self, now: Instant) -> Option<Instant>;

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::client::{Client, field_of, refused};
 use crate::commands::discovery::exec::{Refresh, View};
+use crate::commands::json_of;
 use crate::commands::link::RETRY_PAUSE;
 use crate::commands::scope::Scope;
 use crate::failure::Failure;
+use crate::json_text::Object;
 use crate::plain::printable_json;
 use crate::protocol::shared::ExportedEntry;
 
@@ -39,14 +41,14 @@ impl View for SharedView {
         events.request("shared_watch", &[("prefix", prefix.into())]).map(drop)
     }
 
-    fn observe(&mut self, event: &Value) {
-        let Some(key) = event["key"].as_str().filter(|_| event["event"] == "change") else {
+    fn observe(&mut self, event: &Object) {
+        let Some(key) = event.text("key").filter(|_| event.get("event") == "change") else {
             return;
         };
-        if event["change"] == "removed" {
-            self.reported.remove(key);
+        if event.get("change") == "removed" {
+            self.reported.remove(&key);
         } else {
-            self.reported.insert(key.to_owned(), event["value"].to_string());
+            self.reported.insert(key, json_of(event, "value").to_owned());
         }
     }
 
@@ -56,19 +58,19 @@ impl View for SharedView {
 
     fn refresh(&mut self, requests: &mut Client, prefix: &str) -> Result<Refresh, Failure> {
         if self.has_earlier_keys {
-            let health = Value::Object(requests.request("health", &[])?);
-            if health["health"] == "joining" {
+            let health = requests.request("health", &[])?;
+            if health.get("health") == "joining" {
                 return Ok(Refresh::Unready("joining".to_owned()));
             }
         }
         let fields =
             [("prefix", prefix.into()), ("backup", false.into()), ("timeout_ms", 0.into())];
         let reply = requests.exchange("shared_export", &fields)?;
-        match reply.get("error") {
-            Some(error) if error["code"] == "not_joined" => {
+        match reply.object("error") {
+            Some(error) if error.get("code") == "not_joined" => {
                 Ok(Refresh::Unready("joining".to_owned()))
             }
-            Some(error) => Err(refused(error)),
+            Some(error) => Err(refused(&error)),
             None => {
                 self.update(field_of(reply, "entries")?);
                 Ok(Refresh::Done)
@@ -86,10 +88,12 @@ impl SharedView {
         let mut values = Values::new();
         let mut objects = Vec::new();
         for ExportedEntry { key, msgpack, writer, written_ms, .. } in entries {
-            let object = json!({
-                "key": key, "value": msgpack.to_json(), "writer": writer, "written_ms": written_ms
-            });
-            values.insert(key, object["value"].to_string());
+            let value = msgpack.to_json();
+            let fields =
+                json!({"key": key, "value": null, "writer": writer, "written_ms": written_ms});
+            let mut object = Object::from(fields);
+            object.insert("value", &value);
+            values.insert(key, value);
             objects.push(object.to_string());
         }
         self.is_ahead_of_events = values != self.reported;
@@ -112,7 +116,7 @@ mod tests {
             vec![serde_json::from_value(entry).unwrap()]
         };
         let mut view = SharedView::default();
-        view.observe(&json!({"event": "change", "change": "added", "key": "k", "value": 1}));
+        view.observe(&json!({"event": "change", "change": "added", "key": "k", "value": 1}).into());
         view.update(entries("Ag=="));
         assert!(view.next_refresh(Instant::now()).is_some());
         view.update(entries("AQ=="));

@@ -9,17 +9,20 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::client::Client;
+use crate::client::{Client, Field};
 use crate::commands::discovery::exec::{Refresh, View};
+use crate::commands::json_of;
 use crate::commands::link::{RETRY_PAUSE, earliest};
 use crate::commands::scope::Scope;
 use crate::failure::Failure;
-use crate::protocol::line;
+use crate::json_text::{self, Object};
+use crate::plain::printable_json;
 use crate::shell;
 
 /// The replies to a `find` request and to the `members` request that follows it.
 struct Snapshot {
-    entries: Vec<Value>,
+    /// A JSON list.
+    entries: String,
     members: Vec<Value>,
     /// The time that both requests took together.
     duration: Duration,
@@ -40,8 +43,9 @@ struct Place {
 }
 
 struct Listed {
-    /// The entry without its version and TTL, which change even when the value doesn't.
-    entry: Value,
+    /// The entry as JSON, without its version and TTL, which change even when the value doesn't.
+    json: String,
+    peer: String,
     /// The generation of the member that had the entry, if that is known.
     generation: Option<u64>,
     /// Set while the entry is missing.
@@ -61,13 +65,14 @@ impl View for MemberView {
         if let Some(state) = unready_state(requests)? {
             return Ok(Refresh::Unready(state));
         }
-        if requests.request("health", &[])?.contains_key("restoring") {
+        if requests.request("health", &[])?.has("restoring") {
             return Ok(Refresh::Unready("starting".to_owned()));
         }
         let start = Instant::now();
         let snapshot = Snapshot {
             entries: list(requests, "find", &[("prefix", prefix.into())], "found")?,
-            members: list(requests, "members", &[], "members")?,
+            members: serde_json::from_str(&list(requests, "members", &[], "members")?)
+                .map_err(Failure::failed)?,
             duration: start.elapsed(),
         };
         // The agent may have begun to leave in the meantime.
@@ -93,11 +98,11 @@ impl View for MemberView {
 
     /// Records an event. If a member deletes a key and then leaves, the next snapshot alone can't
     /// tell that from a key that went missing with its member.
-    fn observe(&mut self, event: &Value) {
+    fn observe(&mut self, event: &Object) {
         let Some(listed) = self.entries.get_mut(&Place::of(event)) else { return };
-        let generation = event["generation"].as_u64();
-        match text(&event["event"]) {
-            "update" if event["version"] != 0 => {
+        let generation = event.get("generation").as_u64();
+        match text(&event.get("event")) {
+            "update" if event.get("version") != 0 => {
                 listed.generation = generation;
                 listed.was_deleted = false;
             }
@@ -122,37 +127,44 @@ impl MemberView {
         let settled = snapshot.members.iter().filter(|member| since(member) > snapshot.duration);
         let members: HashMap<&str, &Value> =
             settled.map(|member| (text(&member["peer"]), member)).collect();
-        let member_of = |entry: &Value| members.get(text(&entry["peer"])).copied();
-        let found = snapshot.entries.iter();
-        let found = found.map(|entry| (Place::of(entry), Listed::new(entry, member_of(entry))));
+        let member_at = |peer: &str| members.get(peer).copied();
+        let found = json_text::items(&snapshot.entries).map(Object::of).map(|entry| {
+            let peer = entry.text("peer").unwrap_or_default();
+            (Place::of(&entry), Listed::new(&entry, member_at(&peer), peer))
+        });
         let earlier = std::mem::replace(&mut self.entries, found.collect());
         for (place, mut listed) in earlier {
             if listed.was_deleted || self.entries.contains_key(&place) {
                 continue;
             }
-            let time = listed.time_to_linger(member_of(&listed.entry), self.linger);
+            let time = listed.time_to_linger(member_at(&listed.peer), self.linger);
             if *listed.lingers_until.get_or_insert(now + time) > now {
                 self.entries.insert(place, listed);
             }
         }
-        let entries: Vec<&Value> = self.entries.values().map(|listed| &listed.entry).collect();
-        self.json = Some(line(&entries));
+        let entries = Vec::from_iter(self.entries.values().map(|listed| listed.json.as_str()));
+        self.json = Some(printable_json(format!("[{}]", entries.join(","))) + "\n");
     }
 }
 
 impl Place {
-    fn of(entry: &Value) -> Place {
-        Place { name: text(&entry["name"]).to_owned(), key: text(&entry["key"]).to_owned() }
+    fn of(entry: &Object) -> Place {
+        let [name, key] = ["name", "key"].map(|field| entry.text(field).unwrap_or_default());
+        Place { name, key }
     }
 }
 
 impl Listed {
-    fn new(entry: &Value, member: Option<&Value>) -> Listed {
+    fn new(entry: &Object, member: Option<&Value>, peer: String) -> Listed {
         // Version 0 marks a value from before its member restarted.
-        let owner = member.filter(|_| entry["version"] != 0);
-        let fields = ["name", "peer", "key", "value"].into_iter();
+        let owner = member.filter(|_| entry.get("version") != 0);
+        let mut shown = Object::default();
+        for field in ["name", "peer", "key", "value"] {
+            shown.insert(field, json_of(entry, field));
+        }
         Listed {
-            entry: fields.map(|field| (field, entry[field].clone())).collect(),
+            json: shown.to_string(),
+            peer,
             generation: owner.and_then(|member| member["generation"].as_u64()),
             lingers_until: None,
             was_deleted: false,
@@ -172,19 +184,19 @@ impl Listed {
 }
 
 fn unready_state(requests: &mut Client) -> Result<Option<String>, Failure> {
-    let reply = Value::Object(requests.request("health", &[])?);
-    Ok((reply["ready"] != true).then(|| text(&reply["health"]).to_owned()))
+    let reply = requests.request("health", &[])?;
+    Ok((reply.get("ready") != true).then(|| reply.text("health").unwrap_or_default()))
 }
 
-/// Sends a request, and returns the list in one field of its reply.
+/// Sends a request, and returns the list in one field of its reply, as JSON.
 fn list(
     requests: &mut Client,
     name: &str,
-    fields: &[(&str, Value)],
+    fields: &[(&str, Field)],
     field: &str,
-) -> Result<Vec<Value>, Failure> {
-    match requests.request(name, fields)?.remove(field) {
-        Some(Value::Array(items)) => Ok(items),
+) -> Result<String, Failure> {
+    match requests.request(name, fields)?.json(field) {
+        Some(list) if list.starts_with('[') => Ok(list.to_owned()),
         _ => Err(Failure::Failed(format!("its reply to `{name}` has no `{field}`"))),
     }
 }
@@ -215,11 +227,11 @@ mod tests {
 
     fn with_entry(version: u64, members: Vec<Value>) -> Snapshot {
         let entry = json!({"peer": "p", "name": "web", "key": "k", "value": 1, "version": version});
-        Snapshot { entries: vec![entry], members, duration: Duration::ZERO }
+        Snapshot { entries: format!("[{entry}]"), members, duration: Duration::ZERO }
     }
 
     fn without_entry(members: Vec<Value>) -> Snapshot {
-        Snapshot { entries: Vec::new(), members, duration: Duration::ZERO }
+        Snapshot { entries: "[]".to_owned(), members, duration: Duration::ZERO }
     }
 
     #[test]
@@ -256,7 +268,8 @@ mod tests {
             view.update(&with_entry(2, member("alive", 1, 10)), now);
             for (event, generation) in events {
                 view.observe(
-                    &json!({"event": event, "name": "web", "key": "k", "generation": generation}),
+                    &json!({"event": event, "name": "web", "key": "k", "generation": generation})
+                        .into(),
                 );
             }
             view.update(&without_entry(member("left", 2, 10)), now);
