@@ -290,7 +290,7 @@ fn values_are_escaped_in_terminals() {
     assert_eq!(read(&shown(&["keys", "--json"]))["keys"][0], EVIL);
 
     assert_eq!(agent.run(&["get", "text"]).done(), format!("{EVIL}\n"));
-    assert_eq!(agent.run(&["keys"]).done(), format!("{EVIL}\nobject\ntext\n"));
+    assert_eq!(agent.run(&["keys"]).done(), format!("{as_escapes}\nobject\ntext\n"));
     assert_eq!(read(&agent.run(&["get", "object"]).done()), json!({EVIL: [EVIL]}));
     assert_eq!(read(&agent.run(&["get", "text", "--json"]).done())["value"], EVIL);
 }

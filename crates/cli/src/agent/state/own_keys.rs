@@ -226,6 +226,8 @@ impl OwnKeys {
             if let Err(error) = self.repeat(memory, client, &entries) {
                 // The client then tries again with the next agent.
                 self.node.ensure_running()?;
+                // Each entry gets a copy of the message, which may quote a key of any length.
+                let error = ReplyError { message: format!("{:.400}", error.message), ..error };
                 failed.extend(entries.iter().map(|entry| entry.failure(error.clone())));
                 continue;
             }
