@@ -169,7 +169,9 @@ impl Client {
         match self.lines.next() {
             Ok(Some(Line::Bytes(bytes))) => match json::from_slice::<&RawValue>(bytes) {
                 Ok(line) if line.get().starts_with('{') => {
-                    with_compact_outcome(Object::of(line.get())).map(Some)
+                    let line = Object::of(line.get());
+                    self.lines.release();
+                    with_compact_outcome(line).map(Some)
                 }
                 Ok(_) => Err(foreign("a line is not an object".to_owned())),
                 Err(error) => Err(foreign(error.to_string())),

@@ -56,14 +56,18 @@ impl<R: Read> Lines<R> {
         memchr::memchr(b'\n', &self.buffer[self.unused.clone()]).is_some()
     }
 
+    /// Overwrites the last line, and releases its memory if it was large.
+    pub fn release(&mut self) {
+        wipe(&mut self.line);
+        self.line.shrink_to(BUFFER_BYTES);
+    }
+
     /// Like [`Lines::next`], but also skips the line if `has_room` refuses its length so far.
     pub fn next_within(
         &mut self,
         mut has_room: impl FnMut(usize) -> bool,
     ) -> io::Result<Option<Line<'_>>> {
-        wipe(&mut self.line);
-        // Release the memory of a large line.
-        self.line.shrink_to(BUFFER_BYTES);
+        self.release();
         let mut too_long = false;
         let mut any = false;
         loop {

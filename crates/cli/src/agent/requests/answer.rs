@@ -21,7 +21,7 @@ use crate::protocol::{Fields, MemberLine, Reply, ReplyError, fields_of};
 #[serde(deny_unknown_fields)]
 pub struct Set {
     key: String,
-    value: Box<RawValue>,
+    pub value: Box<RawValue>,
     ttl_ms: Option<u64>,
     #[serde(default)]
     restorable: bool,
@@ -31,7 +31,7 @@ pub struct Set {
 #[serde(deny_unknown_fields)]
 pub struct Announce {
     key: String,
-    value: Box<RawValue>,
+    pub value: Box<RawValue>,
 }
 
 #[derive(Default, Deserialize)]

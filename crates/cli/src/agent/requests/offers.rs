@@ -54,7 +54,7 @@ pub struct Withdraw {
 pub struct CallReply {
     call: u64,
     #[serde(default)]
-    result: Option<Box<RawValue>>,
+    pub result: Option<Box<RawValue>>,
     error: Option<ErrorFields>,
 }
 

@@ -4,7 +4,7 @@ use std::fmt::{self, Display};
 
 use grapevine_service::json;
 use serde::Deserialize;
-use serde::de::{self, Deserializer, MapAccess, Visitor};
+use serde::de::{self, DeserializeOwned, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use strum::{EnumDiscriminants, EnumString, IntoStaticStr, VariantNames};
 
@@ -129,7 +129,11 @@ impl Request {
         let call = |kind, fields| Act::parse(kind, name, fields).map(Box::new);
         let change = |fields, parse| WhenJoined::parse_with(name, fields, parse);
         Ok(match kind {
-            Kind::Set => Request::Set(fields_of(name, fields)?),
+            Kind::Set => {
+                Request::Set(with_text(name, fields, "value", |it: &mut answer::Set, text| {
+                    it.value = text
+                })?)
+            }
             Kind::Update => Request::Update(fields_of(name, fields)?),
             Kind::Delete => Request::Delete(fields_of(name, fields)?),
             Kind::Get => Request::Get(WhenJoined::parse(name, fields)?),
@@ -153,12 +157,27 @@ impl Request {
             Kind::WaitFor => Request::WaitFor(fields_of(name, fields)?),
             Kind::Serve => Request::Serve(fields_of(name, fields)?),
             Kind::Withdraw => Request::Withdraw(fields_of(name, fields)?),
-            Kind::Reply => Request::Reply(fields_of(name, fields)?),
-            Kind::Announce => Request::Announce(fields_of(name, fields)?),
+            Kind::Reply => Request::Reply(with_text(
+                name,
+                fields,
+                "result",
+                |it: &mut offers::CallReply, text| it.result = Some(text),
+            )?),
+            Kind::Announce => Request::Announce(with_text(
+                name,
+                fields,
+                "value",
+                |it: &mut answer::Announce, text| it.value = text,
+            )?),
             Kind::Resume => Request::Resume(fields_of(name, fields)?),
             Kind::Restore => Request::Restore(fields_of(name, fields)?),
             Kind::Known => Request::Known(fields_of(name, fields)?),
-            Kind::SharedSet => Request::SharedSet(fields_of(name, fields)?),
+            Kind::SharedSet => Request::SharedSet(with_text(
+                name,
+                fields,
+                "value",
+                |it: &mut shared::Set, text| it.value = text,
+            )?),
             Kind::SharedDelete => Request::SharedDelete(fields_of(name, fields)?),
             Kind::SharedGet => Request::SharedGet(WhenJoined::parse(name, fields)?),
             Kind::SharedList => Request::SharedList(WhenJoined::parse(name, fields)?),
@@ -166,7 +185,12 @@ impl Request {
             Kind::SharedWatch => Request::SharedWatch(fields_of(name, fields)?),
             Kind::SharedExport => Request::SharedExport(fields_of(name, fields)?),
             Kind::SharedImport => Request::SharedImport(fields_of(name, fields)?),
-            Kind::Publish => Request::Publish(fields_of(name, fields)?),
+            Kind::Publish => Request::Publish(with_text(
+                name,
+                fields,
+                "value",
+                |it: &mut shared::Publish, text| it.value = text,
+            )?),
             Kind::Subscribe => Request::Subscribe(fields_of(name, fields)?),
             Kind::Forget => Request::Forget(WhenJoined::parse(name, fields)?),
             Kind::Keyring => {
@@ -280,6 +304,21 @@ impl<'a> Unparsed<'a> {
         let Unparsed { id, replies_to, .. } = self;
         RequestLine { id, is_call, replies_to, request: Err(problem), bytes: 0 }
     }
+}
+
+/// Like [`fields_of`], but `put` receives one field as it is, so that large text isn't scanned twice.
+fn with_text<T: DeserializeOwned>(
+    name: &str,
+    mut fields: Fields<'_>,
+    field: &str,
+    put: fn(&mut T, Box<RawValue>),
+) -> Result<T, ReplyError> {
+    let text = fields.get_mut(field).map(|text| std::mem::replace(text, RawValue::NULL));
+    let mut request = fields_of(name, fields)?;
+    if let Some(text) = text.filter(|text| text.get() != "null") {
+        put(&mut request, text.to_owned());
+    }
+    Ok(request)
 }
 
 /// Whether this is a call with a lone surrogate in its message or data. Such a line stays as it is,

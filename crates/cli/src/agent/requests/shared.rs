@@ -60,7 +60,7 @@ enum Progress {
 #[serde(deny_unknown_fields)]
 pub struct Set {
     key: String,
-    value: Box<RawValue>,
+    pub value: Box<RawValue>,
     ttl_ms: Option<u64>,
     wait: Option<bool>,
     timeout_ms: Option<u64>,
@@ -98,7 +98,7 @@ pub struct Export {
 #[serde(deny_unknown_fields)]
 pub struct Publish {
     topic: String,
-    value: Box<RawValue>,
+    pub value: Box<RawValue>,
     timeout_ms: Option<u64>,
 }
 
