@@ -90,14 +90,19 @@ impl Node {
     /// # Ok::<(), grapevine_cluster::Error>(())
     /// ```
     pub fn entries(&self, member: impl Into<Name>) -> Vec<Entry> {
-        let name = member.into();
+        self.first_entries(member.into(), usize::MAX)
+    }
+
+    /// Returns the first `limit` entries of [`Node::entries`].
+    #[doc(hidden)]
+    pub fn first_entries(&self, name: Name, limit: usize) -> Vec<Entry> {
         if !self.check_joined() && self.is_for_peer(&name, "") {
             self.before_read(Awaited::Members);
         }
         let snapshot = self.inner.backend.read_in_turn(|core, now| {
             MemberSnapshot::of(core, now, core.members().select(&name)?, "")
         });
-        snapshot.iter().flat_map(MemberSnapshot::entries).collect()
+        snapshot.iter().flat_map(MemberSnapshot::entries).take(limit).collect()
     }
 
     /// Returns every live member's entries whose keys start with `prefix`, ordered by address and

@@ -300,8 +300,14 @@ impl SharedKeys {
     /// Returns the entries whose keys start with `prefix`, ordered by key. It waits and warns like
     /// [`SharedKeys::entry`].
     pub fn list(&self, prefix: &str) -> Vec<SharedEntry> {
+        self.list_first(prefix, usize::MAX).0
+    }
+
+    /// Returns the first `limit` entries of [`SharedKeys::list`], and the number of all of them.
+    #[doc(hidden)]
+    pub fn list_first(&self, prefix: &str, limit: usize) -> (Vec<SharedEntry>, usize) {
         self.node.before_read(Awaited::SharedKeys);
-        SharedEntry::list(self.node.backend(), prefix)
+        SharedEntry::list(self.node.backend(), prefix, limit)
     }
 
     /// Watches the shared keys that start with `prefix`.
@@ -450,11 +456,20 @@ impl SharedEntry {
         SharedEntry::new(now, key.into(), core.table().get(key)?)
     }
 
-    fn list(backend: &Backend, prefix: &str) -> Vec<SharedEntry> {
+    fn list(backend: &Backend, prefix: &str, limit: usize) -> (Vec<SharedEntry>, usize) {
         // The entries are built from a snapshot, without the node's lock.
         let (rows, now) = backend.read(|core, now| (core.table().rows().clone(), now));
-        let selected = rows.iter_from(prefix).take_while(|(key, _)| key.starts_with(prefix));
-        selected.filter_map(|(key, row)| SharedEntry::new(now, key.clone(), &row.record)).collect()
+        let mut first = Vec::new();
+        let mut others = 0;
+        for (key, row) in rows.iter_from(prefix).take_while(|(key, _)| key.starts_with(prefix)) {
+            if first.len() < limit {
+                first.extend(SharedEntry::new(now, key.clone(), &row.record));
+            } else if row.record.value(now).is_some() {
+                others += 1;
+            }
+        }
+        let count = first.len() + others;
+        (first, count)
     }
 }
 

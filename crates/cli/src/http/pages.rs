@@ -243,9 +243,7 @@ impl Pages {
 
     fn shared_keys(&self, prefix: &str) -> Response {
         let text = self.shared_keys.get(prefix, || {
-            let mut first = self.shared.list(prefix);
-            let count = first.len();
-            first.truncate(SHARED_ENTRIES);
+            let (mut first, count) = self.shared.list_first(prefix, SHARED_ENTRIES);
             for entry in &mut first {
                 entry.value = as_text(&entry.value.to_string(), LISTED_CHARS);
             }
@@ -267,7 +265,7 @@ impl Pages {
             return Response::error("404 Not Found", text);
         };
         let peer = info.peer;
-        let entries = node.entries(peer).into_iter().take(ENTRIES).map(|mut entry| {
+        let entries = node.first_entries(peer.into(), ENTRIES).into_iter().map(|mut entry| {
             entry.value = as_text(&entry.value.to_string(), VALUE_CHARS);
             entry
         });
