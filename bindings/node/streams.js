@@ -3,6 +3,7 @@
 
 const { aborted, checkOptions, checkString, copyOf, milliseconds, refused } = require('./errors')
 const { Link } = require('./link')
+const { LinkedMap } = require('./linked-map')
 const { parseLine } = require('./values')
 const { Deadline, Waiters, onAbort } = require('./waiting')
 
@@ -135,7 +136,7 @@ class View {
   #hasFollowed = false
   // The agent's last line about each entry. A restarted agent reports what differs from them.
   #known = new Map()
-  #pending = new Map()
+  #pending = new LinkedMap()
 
   /** `request` is `watch` or `shared_watch`. */
   constructor(request, prefix) {
@@ -166,17 +167,14 @@ class View {
 
   /** Returns all entries, instead of the pending changes. */
   takeAll() {
-    this.#pending.clear()
-    const changes = [...this.#known.values()].map((line) => parseLine(line))
+    const pending = this.#pending
+    this.#pending = new LinkedMap()
+    const changes = Array.from(this.#known, ([id, line]) => pending.get(id) ?? parseLine(line))
     return changes.map(({ event, change, ...entry }) => entry)
   }
 
   take() {
-    const [first] = this.#pending
-    if (!first) return undefined
-    const [id, entry] = first
-    this.#pending.delete(id)
-    return entry
+    return this.#pending.shift()
   }
 }
 

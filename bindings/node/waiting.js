@@ -3,6 +3,7 @@
 
 const { setImmediate: nextTurn } = require('node:timers/promises')
 const { aborted, refused } = require('./errors')
+const { LinkedMap } = require('./linked-map')
 
 const MAX_WAITING = 10_000
 const WARNING_PERIOD_MS = 60_000
@@ -42,8 +43,8 @@ class Deadline {
 
 /** A bounded queue of waiting tasks. */
 class Waiters {
-  // The rank of each task, by the function that wakes it.
-  #waiting = new Map()
+  // Each task's `rank`, and the function `wake`, which is also its key.
+  #waiting = new LinkedMap()
   #quietUntil = 0
 
   /** Resolves to true when woken, or to false at the deadline. Rejects if the queue is full. */
@@ -67,20 +68,21 @@ class Waiters {
       const wake = () => end(resolve, true)
       const timer = startTimer(deadline.left, () => end(resolve, false))
       const unlisten = onAbort(deadline.signal, () => end(reject, aborted(deadline.signal)))
-      this.#waiting.set(wake, rank)
+      this.#waiting.set(wake, { wake, rank })
     })
   }
 
   /** Wakes the oldest task. Returns false if there is none. */
   wakeOne() {
-    const [wake] = this.#waiting.keys()
-    wake?.()
-    return wake !== undefined
+    const task = this.#waiting.shift()
+    task?.wake()
+    return task !== undefined
   }
 
   /** Wakes all tasks, the lowest rank first. */
   wakeAll() {
-    for (const [wake] of [...this.#waiting].sort(([, a], [, b]) => a - b)) wake()
+    if (this.#waiting.size === 0) return
+    for (const { wake } of this.#waiting.takeAll().sort((a, b) => a.rank - b.rank)) wake()
   }
 }
 
