@@ -12,6 +12,8 @@ class Actions {
   #calls
   // Keyed by pattern ID. A withdrawn action stays until its last call has arrived.
   #actions = new Map()
+  // Their IDs by the agent's spelling, so that a pattern isn't parsed for every call.
+  #ids = new Map()
 
   constructor(calls) {
     this.#calls = calls
@@ -43,6 +45,7 @@ class Actions {
       throw error
     }
     if (this.#actions.get(id) === action) this.#actions.delete(id)
+    this.#ids.clear()
   }
 
   /** Runs the handler for a `call` event, and answers. Never rejects. */
@@ -50,7 +53,7 @@ class Actions {
     const incoming = this.#calls.receive(event, agent)
     if (!incoming) return
     try {
-      const action = this.#actions.get(idOf(event.pattern))
+      const action = this.#actionFor(event.pattern)
       if (!action) {
         const message = `${event.pattern} was withdrawn`
         return incoming.answer({ error: { code: 'withdrawn', message, not_run: true } })
@@ -63,6 +66,12 @@ class Actions {
       if (incoming.isExpired) error.code = 'action_timeout'
       incoming.answer({ error: objectOf(error) })
     }
+  }
+
+  #actionFor(pattern) {
+    const id = this.#ids.get(pattern) ?? idOf(pattern)
+    if (this.#actions.has(id)) this.#ids.set(pattern, id)
+    return this.#actions.get(id)
   }
 }
 

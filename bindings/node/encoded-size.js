@@ -17,8 +17,9 @@ function encodedBytes(json) {
     const value = unseen.pop()
     total += ownBytes(value)
     if (typeof value !== 'object' || value === null) continue
-    const parts = Array.isArray(value) ? value : Object.entries(value).flat()
-    for (const part of parts) unseen.push(part)
+    for (const item of Object.values(value)) unseen.push(item)
+    if (Array.isArray(value)) continue
+    for (const key of Object.keys(value)) unseen.push(key)
   }
   return total
 }

@@ -10,9 +10,11 @@ const { setTimeout: sleep } = require('node:timers/promises')
 const { promisify } = require('node:util')
 const { Agent, spawnAgent } = require('./agent')
 const { refused } = require('./errors')
+const { LinkedMap } = require('./linked-map')
 const { findProgram, makeFolder } = require('./locate')
 const { Mirror } = require('./mirror')
 const { argumentsOf, environment, normalize } = require('./settings')
+const { Json, fitIntegers } = require('./values')
 const { Deadline } = require('./waiting')
 
 // The original package stops immediately, and accepts values of any size from its peers.
@@ -52,7 +54,7 @@ class GossiperAgent {
   // Starts, stops and restarts run one after the other.
   #lastStep = Promise.resolve()
   // The local keys that the agent has yet to be told about, the oldest change first.
-  #unsent = new Set()
+  #unsent = new LinkedMap()
   #inFlight = 0
   #restarts = 0
   #ticker
@@ -107,7 +109,7 @@ class GossiperAgent {
   publish(key) {
     if (!this.#agent) return
     this.#unsent.delete(key)
-    this.#unsent.add(key)
+    this.#unsent.set(key, key)
     this.#send()
   }
 
@@ -188,7 +190,7 @@ class GossiperAgent {
   #detach() {
     const agent = this.#agent
     this.#agent = undefined
-    this.#unsent.clear()
+    this.#unsent = new LinkedMap()
     this.#bytesSent.clear()
     this.#mirror.cancelRepair()
     clearInterval(this.#ticker)
@@ -243,11 +245,9 @@ class GossiperAgent {
 
   #send(window = WINDOW) {
     const agent = this.#agent
-    for (const key of this.#unsent) {
-      if (this.#inFlight >= window) return
-      this.#unsent.delete(key)
+    while (this.#unsent.size > 0 && this.#inFlight < window) {
       this.#inFlight++
-      this.#sendKey(agent, key).finally(() => {
+      this.#sendKey(agent, this.#unsent.shift()).finally(() => {
         this.#inFlight--
         this.#send()
       })
@@ -258,12 +258,12 @@ class GossiperAgent {
     const { entries } = this.#gossiper.my_state
     const entry = entries.get(key)
     const ttl = Math.ceil((entry?.deadline ?? 0) - performance.now())
-    const name = parseWellFormed(JSON.stringify(key))
+    const name = forAgent(JSON.stringify(key))
     // A deletion can only fail if there is nothing to delete.
     if (!entry || ttl <= 0) return agent.request('delete', { key: name }).catch(() => {})
     try {
       const ttl_ms = ttl <= Number.MAX_SAFE_INTEGER ? ttl : undefined
-      await agent.request('set', { key: name, value: parseWellFormed(entry.json), ttl_ms })
+      await agent.request('set', { key: name, value: forAgent(entry.json), ttl_ms })
     } catch (error) {
       if (!this.#isRefusal(agent, error)) return
       // Otherwise this member would keep one value, and its peers another.
@@ -333,9 +333,11 @@ function removeKeyDirectory(directory) {
 }
 
 /** The original package accepts lone surrogates, but the agent doesn't, so they become U+FFFD. */
-function parseWellFormed(json) {
+function forAgent(json) {
   const replace = (escape) => (escape === '\\\\' ? escape : '\ufffd')
-  return JSON.parse(json.replace(/\\\\|\\ud[89a-f]../g, replace))
+  const replaced = json.replace(/\\\\|\\ud[89a-f]../g, replace)
+  // Keys that differed only in their surrogates have become equal, and parsing keeps one of them.
+  return replaced === json ? new Json(fitIntegers(json)) : JSON.parse(replaced)
 }
 
 module.exports = { GossiperAgent, peerName }

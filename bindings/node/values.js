@@ -2,13 +2,27 @@
 // Converts values to and from JSON. A value either comes back as it went in, or is refused.
 
 const { isBoxedPrimitive, isUint8Array } = require('node:util').types
+const { refused } = require('./errors')
 
 const BYTES_KEY = '$bytes'
 // No call or value can be nested this deeply, so this only catches cycles.
 const MAX_DEPTH = 128
 // The fields of the line protocol that hold the application's data.
 const DATA_FIELDS = new Set(['value', 'values', 'message', 'result', 'custom', 'details'])
-const LONG_INTEGER = /(?<![\d.])\d{16}/
+// Limits the memory for one request. The agent has its own, lower limits for values and messages.
+const MAX_LINE_BYTES = 64 << 20
+const MIN_INTEGER = -(2n ** 63n)
+const MAX_INTEGER = 2n ** 64n - 1n
+// An integer that may be beyond 2^53. Converting millions of digits would block the process.
+const LONG_INTEGER = /(?<![\d.eE+"-])-?(?:9\d{15}|\d{17,10000})(?![\d.eE])/g
+const LONE_SURROGATE = /\p{Surrogate}/u
+// Stands in for what `JSON.stringify` cannot write. Data with a lone surrogate is refused, so it
+// can't be mistaken for this.
+const PLACEHOLDER = '\ud800'
+// The prototype of copies, in which `__proto__` is an ordinary key. Objects without one are slower.
+const NO_FIELDS = Object.create(null)
+const QUOTE = '"'.charCodeAt(0)
+const BACKSLASH = '\\'.charCodeAt(0)
 const CONVERSIONS = new Map([
   ['Date', 'with toISOString() or getTime()'],
   ['Map', 'with Object.fromEntries()'],
@@ -23,15 +37,15 @@ class Json {
   }
 }
 
-/** Writes the value of a key or a topic's message, or throws a `TypeError`. */
+/** Writes the value of a key or a topic's message, or throws a `TypeError` or `value_too_large`. */
 function jsonOf(key, value) {
-  return new Writer(`the value of ${key}`).write(value)
+  return new Check(`the value of ${key}`).jsonOf(value)
 }
 
 /** Like `jsonOf`, for part of a call. It follows `JSON.stringify` where that loses no content. */
 function callJsonOf(what, value) {
   if (value === undefined || value === null) return undefined
-  return new Json(new Writer(what, { isCall: true }).write(value))
+  return new Json(new Check(what, { isCall: true }).jsonOf(value))
 }
 
 /**
@@ -66,53 +80,104 @@ function whyNotExact(key, value) {
 
 /** Writes an object. Fields that aren't `Json` yet follow the rules of `JSON.stringify`. */
 function objectOf(fields) {
-  const pairs = []
-  for (const [name, field] of Object.entries(fields)) {
+  let pairs = ''
+  for (const name of Object.keys(fields)) {
+    const field = fields[name]
+    if (field === undefined) continue
     const text = field instanceof Json ? field.text : stringify(field)
-    if (text !== undefined) pairs.push(`${JSON.stringify(name)}:${text}`)
+    if (text !== undefined) pairs += `${pairs && ','}${JSON.stringify(name)}:${text}`
   }
-  return new Json(`{${pairs.join(',')}}`)
+  return new Json(`{${pairs}}`)
+}
+
+/** The error for a request that is too long to be sent at all. */
+function tooLarge(code, what) {
+  const size = `over ${MAX_LINE_BYTES} bytes long as JSON`
+  return refused(code, `${what} is ${size}; split it, or store it elsewhere and send a reference`)
+}
+
+/** Whether this is the error for a string that would be longer than JavaScript allows. */
+function isStringOverflow(error) {
+  return error instanceof RangeError && error.message === 'Invalid string length'
 }
 
 /** Parses a line from the agent, with bytes as `Buffer` and large integers as `BigInt`. */
 function parseLine(line) {
   const parsed = JSON.parse(line)
   // `JSON.parse` hides the digits before Node.js 21, so parse a twin in which they are strings.
-  const quoted = replaceUnsafeIntegers(line, (digits) => `"${digits}"`)
-  if (quoted === line && !line.includes(BYTES_KEY)) return parsed
+  const quoted = hasUnsafeNumber(parsed) ? replaceUnsafeIntegers(line, (it) => `"${it}"`) : line
+  if (quoted !== line) revive(parsed, JSON.parse(quoted))
+  else if (line.includes(BYTES_KEY)) revive(parsed, parsed)
+  return parsed
+}
+
+function hasUnsafeNumber(parsed) {
   // A result can be nested more deeply than the stack allows.
-  const pending = [{ object: parsed, twin: quoted === line ? parsed : JSON.parse(quoted) }]
+  const pending = [[parsed]]
+  while (pending.length > 0) {
+    const object = pending.pop()
+    for (const item of Array.isArray(object) ? object : Object.values(object)) {
+      if (typeof item === 'object' && item !== null) pending.push(item)
+      else if (typeof item === 'number' && isUnsafe(item)) return true
+    }
+  }
+  return false
+}
+
+/** Puts bytes into a line's data, and the integers that are strings in its `twin`. */
+function revive(parsed, twin) {
+  const pending = [{ object: parsed, twin, isInData: false }]
   while (pending.length > 0) {
     const { object, twin, isInData } = pending.pop()
-    for (const [key, item] of Object.entries(object)) {
+    for (const key of Array.isArray(object) ? object.keys() : Object.keys(object)) {
+      const item = object[key]
       const isData = isInData || DATA_FIELDS.has(key)
       if (typeof item === 'object' && item !== null) {
         const bytes = isData && bytesOf(item)
         if (bytes) object[key] = bytes
         else pending.push({ object: item, twin: twin[key], isInData: isData })
-      } else if (isData && item !== twin[key]) {
+      } else if (isData && typeof item === 'number' && item !== twin[key]) {
         object[key] = BigInt(twin[key])
       }
     }
   }
-  return parsed
 }
 
-class Writer {
+/**
+ * Checks one value. `JSON.stringify` gets a copy of what was checked, because a getter or `toJSON`
+ * could return something else the second time.
+ */
+class Check {
   #what
   #isCall
+  // The JSON for each placeholder, in order.
+  #literals = []
+  // The JSON will be at least this long.
+  #length = 0
 
   constructor(what, { isCall = false } = {}) {
     this.#what = what
     this.#isCall = isCall
   }
 
-  write(value, depth = 0) {
+  jsonOf(value) {
+    const copy = this.#copy(value, 0)
+    try {
+      const json = JSON.stringify(copy)
+      if (this.#literals.length === 0) return json
+      let next = 0
+      return json.replaceAll(JSON.stringify(PLACEHOLDER), () => this.#literals[next++])
+    } catch (error) {
+      throw isStringOverflow(error) ? this.#tooLarge() : error
+    }
+  }
+
+  #copy(value, depth) {
     if (depth > MAX_DEPTH) this.#refuse('it is nested too deeply, or contains itself; flatten it')
     if (this.#isCall) value = simplified(value) ?? null
     switch (typeof value) {
       case 'boolean':
-        return String(value)
+        return value
       case 'string':
         return this.#string(value)
       case 'number':
@@ -120,26 +185,29 @@ class Writer {
       case 'bigint':
         return this.#bigint(value)
       case 'object':
-        return value === null ? 'null' : this.#object(value, depth + 1)
+        if (value === null) return null
+        if (Array.isArray(value)) return this.#array(value, depth + 1)
+        return isUint8Array(value) ? this.#bytes(value) : this.#object(value, depth + 1)
       default:
         return this.#refuse(`the type ${typeof value} is not supported; use null, or leave it out`)
     }
   }
 
   #string(text) {
-    if (/\p{Surrogate}/u.test(text)) {
+    this.#count(text.length)
+    if (LONE_SURROGATE.test(text)) {
       this.#refuse('a string contains a lone surrogate; call toWellFormed(), or use a Buffer')
     }
-    return JSON.stringify(text)
+    return text
   }
 
   #number(number) {
     if (!Number.isFinite(number)) {
       this.#refuse('NaN and Infinity are not supported; use null or a string instead')
     }
-    if (Object.is(number, -0)) return '-0.0'
+    if (Object.is(number, -0)) return this.#literal('-0.0')
     // Without an exponent, it would come back as a BigInt.
-    return Math.abs(number) > Number.MAX_SAFE_INTEGER ? number.toExponential() : String(number)
+    return isUnsafe(number) ? this.#literal(number.toExponential()) : number
   }
 
   #bigint(integer) {
@@ -147,27 +215,57 @@ class Writer {
     if (Number.isSafeInteger(Number(integer)) && !this.#isCall) {
       this.#refuse('a BigInt below 2^53 would come back as a number; use Number() or String()')
     }
-    return String(integer)
+    return this.#literal(String(integer))
+  }
+
+  #bytes(bytes) {
+    this.#count(bytes.length)
+    return this.#literal(`{"${BYTES_KEY}":"${Buffer.from(bytes).toString('base64')}"}`)
+  }
+
+  #array(array, depth) {
+    this.#count('0,'.length * array.length)
+    const copy = [...array]
+    for (let index = 0; index < copy.length; index++) copy[index] = this.#copy(copy[index], depth)
+    return copy
   }
 
   #object(object, depth) {
-    if (Array.isArray(object)) {
-      return `[${Array.from(object, (item) => this.write(item, depth)).join(',')}]`
-    }
-    if (isUint8Array(object)) return `{"${BYTES_KEY}":"${Buffer.from(object).toString('base64')}"}`
     if (!(this.#isCall ? isRecord(object) : isPlain(object))) {
       const name = object.constructor?.name || 'a class'
       const how = CONVERSIONS.get(name) ?? 'to a plain object, an array, a string or a Buffer'
       this.#refuse(`an instance of ${name} would come back as something else; convert it ${how}`)
     }
-    let entries = Object.entries(object)
-    if (this.#isCall) entries = entries.filter(([, item]) => item !== undefined)
-    if (entries.length === 1 && bytesOf(Object.fromEntries(entries))) {
+    const copy = Object.create(NO_FIELDS)
+    let fields = 0
+    let base64
+    for (const key of Object.keys(object)) {
+      const item = object[key]
+      if (item === undefined && this.#isCall) continue
+      if (key === BYTES_KEY) base64 = item
+      fields++
+      this.#count('"":,'.length)
+      copy[this.#string(key)] = this.#copy(item, depth)
+    }
+    if (fields === 1 && bytesOf({ [BYTES_KEY]: base64 })) {
       const problem = `an object with only the key ${BYTES_KEY} would be read as bytes`
       this.#refuse(`${problem}; pass a Buffer, or rename the key`)
     }
-    const pairs = entries.map(([key, item]) => `${this.#string(key)}:${this.write(item, depth)}`)
-    return `{${pairs.join(',')}}`
+    return copy
+  }
+
+  #literal(json) {
+    this.#literals.push(json)
+    return PLACEHOLDER
+  }
+
+  #count(characters) {
+    this.#length += characters
+    if (this.#length > MAX_LINE_BYTES) throw this.#tooLarge()
+  }
+
+  #tooLarge() {
+    return tooLarge(this.#isCall ? 'message_too_large' : 'value_too_large', this.#what)
   }
 
   #refuse(problem) {
@@ -178,7 +276,8 @@ class Writer {
 /** Applies `toJSON`, as for a `Date`, and unwraps a boxed primitive. */
 function simplified(value) {
   if (typeof value?.toJSON === 'function' && !isUint8Array(value)) return value.toJSON()
-  return isBoxedPrimitive(value) ? value.valueOf() : value
+  const isBoxed = typeof value === 'object' && !Array.isArray(value) && isBoxedPrimitive(value)
+  return isBoxed ? value.valueOf() : value
 }
 
 function isPlain(object) {
@@ -201,36 +300,50 @@ function bytesOf(object) {
   return bytes.toString('base64') === text ? bytes : undefined
 }
 
-/** `JSON.stringify` writes 1e20 like an integer, which the agent would refuse as too large. */
 function stringify(value) {
   const json = JSON.stringify(value)
+  return json && fitIntegers(json)
+}
+
+/** `JSON.stringify` writes 1e20 like an integer, which the agent would refuse as too large. */
+function fitIntegers(json) {
   const fit = (digits) => (fits64Bits(BigInt(digits)) ? digits : Number(digits).toExponential())
-  return json && replaceUnsafeIntegers(json, fit)
+  return replaceUnsafeIntegers(json, fit)
 }
 
 function fits64Bits(integer) {
-  return integer >= -(2n ** 63n) && integer < 2n ** 64n
+  return integer >= MIN_INTEGER && integer <= MAX_INTEGER
+}
+
+function isUnsafe(number) {
+  return Math.abs(number) > Number.MAX_SAFE_INTEGER
 }
 
 /** Replaces the integers that a number can only approximate. */
 function replaceUnsafeIntegers(json, replace) {
-  if (!LONG_INTEGER.test(json)) return json
+  let position = 0
   let isInString = false
-  return json.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
-    if (token === '"') isInString = !isInString
-    // Converting millions of digits to a BigInt would block the process.
-    const isInteger = !isInString && /^-?\d{16,10000}$/.test(token)
-    return isInteger && !Number.isSafeInteger(Number(token)) ? replace(token) : token
+  return json.replace(LONG_INTEGER, (digits, start) => {
+    for (; position < start; position++) {
+      const code = json.charCodeAt(position)
+      if (code === QUOTE) isInString = !isInString
+      else if (code === BACKSLASH) position++
+    }
+    return !isInString && isUnsafe(Number(digits)) ? replace(digits) : digits
   })
 }
 
 module.exports = {
   Json,
+  MAX_LINE_BYTES,
   callJsonOf,
+  fitIntegers,
+  isStringOverflow,
   jsonOf,
   objectOf,
   parseLine,
   patternJsonOf,
   stringify,
+  tooLarge,
   whyNotExact,
 }

@@ -76,6 +76,30 @@ test('what would come back changed is refused', async (t) => {
   await assert.rejects(node.set('k', { a: undefined }), /undefined/)
 })
 
+test('what is too large has the same code, however large it is', async (t) => {
+  const node = await attach(t, { control: (await startAgent(t)).control })
+  await node.serve('cmd:take', () => ({}))
+  const mebibyte = 'x'.repeat(1 << 20)
+  // The second is only too long once it is escaped, and the last two wouldn't fit in a string.
+  const values = [
+    mebibyte.repeat(65),
+    '\0'.repeat(11 << 20),
+    Array(1000).fill(mebibyte),
+    Buffer.alloc(500 << 20),
+  ]
+  for (const value of values) {
+    const refusal = { code: 'value_too_large', notRun: true }
+    await assert.rejects(node.set('k', value), refusal)
+    await assert.rejects(node.announce('k', value), refusal)
+    await assert.rejects(node.update({ set: { value } }), refusal)
+    await assert.rejects(node.shared.set('k', value), refusal)
+    await assert.rejects(node.topic('t').publish(value), refusal)
+    await assert.rejects(start(t, { set: { value } }), { code: 'config' })
+    const call = node.act('cmd:take', { value })
+    await assert.rejects(call, { code: 'message_too_large', notRun: true })
+  }
+})
+
 test('calls follow JSON where that loses nothing', async (t) => {
   const node = await start(t)
   const row = new (class Row {
