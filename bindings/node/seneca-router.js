@@ -90,7 +90,7 @@ class Router {
    * @param {Action | undefined} local
    */
   choose(seneca, msg, local) {
-    if (Object.hasOwn(seneca, INCOMING))
+    if (seneca[INCOMING]?.sender === seneca)
       return this.#routes.actionFor(seneca[INCOMING].route, msg, local)
     const action = this.#staysLocal(seneca, msg, local) ? local : this.#chooseAnywhere(msg, local)
     const isAsChecked =
