@@ -104,24 +104,30 @@ function isStringOverflow(error) {
 /** Parses a line from the agent, with bytes as `Buffer` and large integers as `BigInt`. */
 function parseLine(line) {
   const parsed = JSON.parse(line)
+  const { hasBytes, hasUnsafeNumber } = survey(parsed)
   // `JSON.parse` hides the digits before Node.js 21, so parse a twin in which they are strings.
-  const quoted = hasUnsafeNumber(parsed) ? replaceUnsafeIntegers(line, (it) => `"${it}"`) : line
+  const quoted = hasUnsafeNumber ? replaceUnsafeIntegers(line, (digits) => `"${digits}"`) : line
   if (quoted !== line) revive(parsed, JSON.parse(quoted))
-  else if (line.includes(BYTES_KEY)) revive(parsed, parsed)
+  else if (hasBytes) revive(parsed, parsed)
   return parsed
 }
 
-function hasUnsafeNumber(parsed) {
+/** Looks for what `JSON.parse` may not have finished reading. */
+function survey(parsed) {
+  let hasBytes = false
+  let hasUnsafeNumber = false
   // A result can be nested more deeply than the stack allows.
   const pending = [[parsed]]
   while (pending.length > 0) {
     const object = pending.pop()
-    for (const item of Array.isArray(object) ? object : Object.values(object)) {
+    const items = Array.isArray(object) ? object : Object.values(object)
+    hasBytes ||= items.length === 1 && BYTES_KEY in object
+    for (const item of items) {
       if (typeof item === 'object' && item !== null) pending.push(item)
-      else if (typeof item === 'number' && isUnsafe(item)) return true
+      else if (typeof item === 'number' && isUnsafe(item)) hasUnsafeNumber = true
     }
   }
-  return false
+  return { hasBytes, hasUnsafeNumber }
 }
 
 /** Puts bytes into a line's data, and the integers that are strings in its `twin`. */
@@ -236,20 +242,19 @@ class Check {
       const how = CONVERSIONS.get(name) ?? 'to a plain object, an array, a string or a Buffer'
       this.#refuse(`an instance of ${name} would come back as something else; convert it ${how}`)
     }
-    const copy = Object.create(NO_FIELDS)
-    let fields = 0
-    let base64
-    for (const key of Object.keys(object)) {
-      const item = object[key]
-      if (item === undefined && this.#isCall) continue
-      if (key === BYTES_KEY) base64 = item
-      fields++
-      this.#count('"":,'.length)
-      copy[this.#string(key)] = this.#copy(item, depth)
-    }
-    if (fields === 1 && bytesOf({ [BYTES_KEY]: base64 })) {
+    const keys = Object.keys(object)
+    const items = keys.map((key) => object[key])
+    const isSent = (item) => item !== undefined || !this.#isCall
+    const hasOnlyBytesKey = keys.includes(BYTES_KEY) && items.filter(isSent).length === 1
+    if (hasOnlyBytesKey && bytesOf({ [BYTES_KEY]: items[keys.indexOf(BYTES_KEY)] })) {
       const problem = `an object with only the key ${BYTES_KEY} would be read as bytes`
       this.#refuse(`${problem}; pass a Buffer, or rename the key`)
+    }
+    const copy = Object.create(NO_FIELDS)
+    for (let index = 0; index < keys.length; index++) {
+      if (!isSent(items[index])) continue
+      this.#count('"":,'.length)
+      copy[this.#string(keys[index])] = this.#copy(items[index], depth)
     }
     return copy
   }

@@ -32,7 +32,6 @@ function parseLine(line) {
   const parsed = JSON.parse(line)
   // `JSON.parse` hides the digits before Node.js 21, so parse a twin in which they are strings.
   const quoted = replaceUnsafeIntegers(line, (digits) => `"${digits}"`)
-  if (quoted === line && !line.includes(BYTES_KEY)) return parsed
   // A result can be nested more deeply than the stack allows.
   const pending = [{ object: parsed, twin: quoted === line ? parsed : JSON.parse(quoted) }]
   while (pending.length > 0) {
