@@ -6,9 +6,7 @@ agent restart, a link only repeats what it had asked for: the agent works out th
 
 from __future__ import annotations
 
-import collections
 import contextlib
-import copy
 import enum
 import itertools
 import json
@@ -19,44 +17,25 @@ import threading
 import time
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Callable, NamedTuple, TypeVar
+from typing import Any, Callable, NamedTuple
 
 from . import _native
 from ._copy import Copy
+from ._feeds import WAITING, AnyFeed, ChangeFeed, EventFeed, Feed, MessageFeed
 from ._forks import check_thread_is_safe, is_before_uwsgi_fork, not_for_children, notice_fork
-from ._forks import unshared_pair
-from ._link import (
-    LINE_BYTES,
-    RETRY,
-    Connection,
-    Link,
-    Request,
-    check_access,
-    ended,
-    fields,
-    link_threads,
-)
+from ._link import REPLY_TIME, Connection, Link, Request, check_access, fields, in_parts
+from ._link import link_threads
 from ._log import log
+from ._offers import CallFeed, Ticket
 from ._outages import MainLink
 from ._types import Entry, Error, entry_of, milliseconds, reported
 from ._values import dumps
-from ._waiting import Reply, Steps, take
+from ._waiting import Reply, take
 
-# How many items and bytes are buffered here. The rest stay in the agent's own bounded queue.
-WAITING = 1024
-WAITING_BYTES = 8 << 20
-# Calls get more room, because those that don't fit are refused.
-WAITING_CALL_BYTES = 256 << 20
-# How long a pattern stays offered after its last worker exits, so a replacement can take over.
-LINGER_MS = 5000
 # How long a leave waits for queued calls to start, and for a request to reach an agent.
 STARTING_TIME = 1.0
-# How long to let the agent report a timeout itself, since it knows more about the cause.
-REPLY_TIME = 0.5
 # The longest timeout of a call, in seconds.
 MAX_TIMEOUT = 86_400
-# The size at which `restore` and `known` are split into several requests.
-PART_BYTES = 1 << 15
 # A forked child keeps its parent's copy of the shared keys up to this age, in seconds.
 MAX_INHERITED_AGE = 10
 # The errors that an outage causes.
@@ -74,19 +53,6 @@ class Phase(enum.IntEnum):
     # Writes and messages are refused too.
     HANDING_OVER = enum.auto()
     CLOSED = enum.auto()
-
-
-class Ticket(NamedTuple):
-    """Names an incoming call. The next agent uses the same numbers for other calls."""
-
-    connection: Connection
-    number: int
-    # In seconds since 1970.
-    deadline: float
-    # Whether it can't fail over.
-    must_run: bool
-    # Whether the agent accepted it before the offer was withdrawn.
-    is_early: bool
 
 
 class OwnKey(NamedTuple):
@@ -175,360 +141,6 @@ class CopiedRead(Request):
         return False
 
 
-class Feed:
-    """The events that follow a request, with a descriptor that is readable while any are queued."""
-
-    def __init__(self, agent: Agent, request: str, is_deferred: bool) -> None:
-        """A deferred feed doesn't wait for the agent, but begins as if that had restarted."""
-        self._agent = agent
-        self._request = request
-        self._items: collections.deque[Any] = collections.deque()
-        self._bytes = 0
-        self._refusal: Error | None = None
-        self._create_locks()
-        # Whether the descriptor is in use, and whether it is readable.
-        self._is_polled = False
-        self._is_readable = False
-        self._ended: str | None = None
-        self._is_confirmed = is_deferred
-        self._reader, self._writer = unshared_pair()
-        not_for_children.add(self)
-        self._link = Link(
-            agent.locate, agent.timeout, self._greet, self._receive, on_refusal=self._refused
-        )
-        if is_deferred:
-            return
-        try:
-            take(self._link.submit(Request(request, agent.reply_time, self._confirm)))
-            self._wait_for_start()
-        except BaseException:
-            self.close()
-            raise
-
-    def fileno(self) -> int:
-        notice_fork()
-        with self._changed:
-            self._check()
-            self._is_polled = True
-            self._update_descriptor()
-            return self._reader.fileno()
-
-    def duplicate(self) -> int:
-        notice_fork()
-        with self._changed:
-            return os.dup(self.fileno())
-
-    def wait(self, timeout: float) -> None:
-        with self._arrived:
-            if not self._items and not self._ended and not self._refusal:
-                self._arrived.wait(timeout)
-
-    def take(self) -> Any:
-        notice_fork()
-        with self._changed:
-            self._check()
-            if not self._items:
-                if self._refusal:
-                    self._link.close()
-                    raise copy.copy(self._refusal)
-                return None
-            item = self._items.popleft()
-            self._bytes -= item.pop(LINE_BYTES, 0)
-            self._update_descriptor()
-            self._changed.notify_all()
-            return item
-
-    def close(self) -> None:
-        notice_fork()
-        self._link.close()
-        self._close_queue("closed")
-
-    def abandon(self) -> None:
-        self._create_locks()
-        self._close_queue("forked")
-
-    def _create_locks(self) -> None:
-        lock = threading.RLock()
-        self._changed = threading.Condition(lock)
-        self._arrived = threading.Condition(lock)
-
-    def _confirm(self, _reply: Any) -> None:
-        self._is_confirmed = True
-
-    def _wait_for_start(self) -> None:
-        """Waits for the items that an embedded node would have right away."""
-
-    def _refused(self, error: Error) -> None:
-        """Tells the reader, who would otherwise wait forever."""
-        if error.code == "overloaded":
-            raise ConnectionResetError(error.text)  # which makes the link try again
-        with self._changed:
-            if not self._ended:
-                self._refusal = error
-                self._update_descriptor()
-                self._arrived.notify_all()
-
-    def _greet(self) -> Iterable[str]:
-        # Until the first request has its reply, the link repeats that one.
-        return self._resume() if self._is_confirmed else ()
-
-    def _resume(self) -> Iterable[str]:
-        return [self._request + ',"resume":true']
-
-    def _receive(self, event: Any, connection: Connection) -> None:
-        raise NotImplementedError
-
-    def _has_room(self) -> bool:
-        return len(self._items) < WAITING and self._bytes < WAITING_BYTES
-
-    def _put(self, item: Any) -> None:
-        with self._changed:
-            self._changed.wait_for(lambda: self._ended or self._has_room())
-            self._append(item)
-
-    def _append(self, item: Any) -> None:
-        with self._changed:
-            if not self._ended and not self._refusal:
-                self._items.append(item)
-                self._bytes += item.get(LINE_BYTES, 0)
-                self._update_descriptor()
-                self._arrived.notify()
-
-    def _update_descriptor(self) -> None:
-        if self._is_polled and self._is_readable != bool(self._items or self._refusal):
-            self._is_readable = not self._is_readable
-            if self._is_readable:
-                self._writer.send(b"1")
-            else:
-                self._reader.recv(1)
-
-    def _check(self) -> None:
-        notice_fork()
-        if self._ended:
-            raise ended(self._ended)
-
-    def _close_queue(self, code: str) -> None:
-        with self._changed:
-            self._ended = self._ended or code
-            self._writer.close()
-            self._reader.close()
-            self._arrived.notify_all()
-            self._changed.notify_all()
-
-
-AnyFeed = TypeVar("AnyFeed", bound=Feed)
-
-
-class EventFeed(Feed):
-    def _receive(self, event: Any, connection: Connection) -> None:
-        if not event["event"].startswith(("service_", "stopped")):
-            self._put(event)
-
-
-class MessageFeed(Feed):
-    def _receive(self, event: Any, connection: Connection) -> None:
-        if event["event"] in ("message", "missed"):
-            self._put(event)
-
-    def report_outage(self) -> None:
-        missed = {"event": "missed", "count": 0}
-        with self._changed:
-            if not self._items or self._items[-1].get("count") != 0:
-                self._append(missed)
-
-
-class ChangeFeed(Feed):
-    def __init__(self, agent: Agent, request: str, is_deferred: bool) -> None:
-        self._known: dict[tuple[str | None, str], str] = {}
-        self._known_bytes = 0
-        # The agent's last word on the initial state: "syncing" or "synced".
-        self._progress: str | None = None
-        self._awaited_until = 0.0
-        super().__init__(agent, request, is_deferred)
-
-    def synced(self, timeout: float | None) -> Steps[None]:
-        end = math.inf if timeout is None else time.monotonic() + timeout
-        with self._changed:
-            self._awaited_until = end
-            self._changed.notify_all()
-        while self._progress != "synced" and not self._refusal:
-            self._check()
-            if time.monotonic() >= end:
-                code = "not_joined" if self._link.connection else "no_agent"
-                text = "the agent hasn't sent all entries; `grapevine wait-joined` shows why"
-                raise reported(code, text, not_run=True)
-            yield RETRY
-
-    def _wait_for_start(self) -> None:
-        with self._changed:
-            received = None
-            while not self._progress:
-                if received == len(self._items):
-                    raise reported("no_agent", "the agent has stopped sending", not_run=True)
-                received = len(self._items)
-                self._changed.wait_for(lambda: self._progress, self._agent.reply_time)
-
-    def _has_room(self) -> bool:
-        """The entries themselves always fit, so that the initial state can be complete."""
-        if self._progress == "syncing" and time.monotonic() < self._awaited_until:
-            return True  # `initial` is about to take everything
-        extra_items = len(self._items) - len(self._known)
-        extra_bytes = self._bytes - self._known_bytes
-        return not self._progress or extra_items < WAITING and extra_bytes < WAITING_BYTES
-
-    def _receive(self, event: Any, connection: Connection) -> None:
-        if event["event"] in ("syncing", "synced"):
-            with self._changed:
-                self._progress = event["event"]
-                self._changed.notify_all()
-        if event["event"] != "change":
-            return
-        # A shared key has no peer.
-        place = event.get("peer"), event["key"]
-        self._known_bytes -= len(self._known.pop(place, ""))
-        if event["change"] != "removed":
-            # As text, because the reader may modify the value.
-            skipped = ("event", "change", LINE_BYTES)
-            entry = {name: it for name, it in event.items() if name not in skipped}
-            self._known[place] = dumps(entry)
-            self._known_bytes += len(self._known[place])
-        self._put(event)
-
-    def _resume(self) -> Iterable[str]:
-        return [*_in_parts("known", self._known.values()), *super()._resume()]
-
-
-class CallFeed(Feed):
-    def __init__(self, agent: Agent, request: str, is_deferred: bool) -> None:
-        self.is_withdrawn = False
-        self._is_withdrawal_confirmed = False
-        # The calls that have no answer yet, read or not.
-        self._unanswered: set[Ticket] = set()
-        self._failing_over: set[Ticket] = set()
-        super().__init__(agent, request, is_deferred)
-
-    def answer(self, call: Ticket, result: str) -> None:
-        self._reply(call, fields("reply", {"result": result}, call=call.number))
-
-    def refuse(self, call: Ticket, code: str, text: str, details: str, not_run: bool) -> None:
-        error = {"code": code, "message": text, "details": json.loads(details), "not_run": not_run}
-        self._reply(call, fields("reply", call=call.number, error=error))
-
-    def withdraw(self, timeout: int) -> Reply | None:
-        """Stops accepting calls. The agent replies once every call has been answered."""
-        self.is_withdrawn = True
-        self._check()
-        if not self._link.connection or self._agent.is_down():
-            return None
-        text = fields("withdraw", linger_ms=LINGER_MS, timeout_ms=timeout)
-        request = Request(text, timeout / 1000 + REPLY_TIME, self._confirm_withdrawal)
-        request.is_repeatable = False
-        request.is_cancelable = False
-        # A shutdown begins with such a request, so it notices a frozen agent.
-        request.is_prompt = timeout == 0
-        return self._link.submit(request)
-
-    def retire(self, pattern: str) -> None:
-        """Says that the withdrawal is for good, over the link that ends when the process does."""
-        self._check()
-        if self._link.connection and not self._agent.is_down():
-            self._agent.notify(fields("withdraw", pattern=pattern))
-
-    def waiting(self) -> int:
-        """Also counts calls from an agent that has gone, because accepted messages must run."""
-        self._check()
-        return len(self.unanswered())
-
-    def unanswered(self) -> list[Ticket]:
-        now = _native.real_time()
-        return [call for call in self._unanswered.copy() if call.deadline > now and not self._ended]
-
-    def fail_over(self) -> None:
-        """Gives back the unread calls that no handler may be waiting for."""
-        calls = [call for call in self.unanswered() if not call.must_run]
-        if self._agent.has_early_calls():
-            calls = [call for call in calls if call.is_early]
-        self._recall(calls)
-
-    def should_fail_over(self, call: Ticket) -> bool:
-        return call in self._failing_over
-
-    def close(self) -> None:
-        notice_fork()
-        with self._changed:
-            self._give_back(self._take_unread(lambda _: True))
-            super().close()
-        self._link.join()
-        self._agent.offers.pop(id(self), None)
-
-    def _confirm_withdrawal(self, _reply: Any) -> None:
-        self._is_withdrawal_confirmed = True
-
-    def _recall(self, calls: Iterable[Ticket]) -> None:
-        with self._changed:
-            self._failing_over = self._failing_over.union(calls).intersection(self.unanswered())
-            self._give_back(self._take_unread(self.should_fail_over))
-
-    def _give_back(self, calls: Iterable[Ticket]) -> None:
-        text = "the application has withdrawn this pattern; the action was not run"
-        for call in calls:
-            self.refuse(call, "withdrawn", text, "null", True)
-
-    def _resume(self) -> Iterable[str]:
-        return () if self.is_withdrawn else [self._request]
-
-    def _refused(self, error: Error) -> None:
-        """An offer goes on, because the agent may only have refused one answer."""
-
-    def _has_room(self) -> bool:
-        return len(self._items) < WAITING and self._bytes < WAITING_CALL_BYTES
-
-    def _receive(self, event: Any, connection: Connection) -> None:
-        if event["event"] == "finishing":
-            calls = [call for call in self.unanswered() if call.connection is connection]
-            self._recall(call for call in calls if call.number in event["calls"])
-        if event["event"] != "call":
-            return
-        deadline = event["deadline_ms"] / 1000
-        is_early = not self._is_withdrawal_confirmed
-        ticket = Ticket(connection, event["call"], deadline, "must_run" in event, is_early)
-        event["ticket"] = ticket
-        if len(self._unanswered) >= WAITING or not self._has_room():
-            self._forget_expired()
-        # The link must not wait for room, because it also sends the answers.
-        if not self._has_room():
-            with contextlib.suppress(Error):
-                text = "too many calls are waiting for the application"
-                log.warn_of_limit(text)
-                self.refuse(ticket, "overloaded", text, "null", True)
-            return
-        self._unanswered.add(ticket)
-        self._put(event)
-
-    def _forget_expired(self) -> None:
-        now = _native.real_time()
-        self._unanswered -= {call for call in self._unanswered.copy() if call.deadline <= now}
-        self._take_unread(lambda call: call.deadline <= now)
-
-    def _take_unread(self, is_taken: Callable[[Ticket], bool]) -> list[Ticket]:
-        with self._changed:
-            if self._ended:
-                return []
-            taken = [it["ticket"] for it in self._items if is_taken(it["ticket"])]
-            self._items = collections.deque(it for it in self._items if not is_taken(it["ticket"]))
-            self._bytes = sum(it[LINE_BYTES] for it in self._items)
-            self._update_descriptor()
-            return taken
-
-    def _reply(self, call: Ticket, text: str) -> None:
-        def send() -> None:
-            self._link.note(call.connection, text)
-            self._unanswered.discard(call)
-
-        self._check()
-        self._agent.after_calls_for(call, send)
-
-
 class Agent:
     def __init__(
         self, control: str | os.PathLike[str] | None, timeout: float, is_required: bool
@@ -586,7 +198,7 @@ class Agent:
     # The link's thread calls the next five methods.
 
     def greet(self) -> Iterable[str]:
-        yield from _in_parts("restore", self._own_entries())
+        yield from in_parts("restore", self._own_entries())
         if self._copy.is_wanted:
             yield self._copy.request()
 
@@ -976,20 +588,6 @@ def _warn_if_threads_stall() -> None:
             "uWSGI runs Grapevine's threads only during requests, so streams and shared keys can "
             "lag; set `enable-threads`"
         )
-
-
-def _in_parts(do: str, entries: Iterable[str]) -> Iterator[str]:
-    part: list[str] = []
-    size = 0
-    for entry in entries:
-        if part and size + len(entry) > PART_BYTES:
-            yield fields(do, {"entries": f"[{','.join(part)}]"})
-            part = []
-            size = 0
-        part.append(entry)
-        size += len(entry)
-    if part:
-        yield fields(do, {"entries": f"[{','.join(part)}]"})
 
 
 def _unless_missing(ask: Callable[[], Any]) -> Any:
