@@ -3,18 +3,20 @@
 //! Nothing here runs Python code, which could release the GIL. A daemon thread that tries to get it
 //! back while Python exits is ended on the spot, and with Rust on its stack, the process aborts.
 
-use base64ct::{Base64, Encoding};
-use grapevine_cluster::support::hide_keys;
+use std::borrow::Cow;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use grapevine_cluster::support::{BYTES_KEY, Item, Items, hide_keys, read_items};
 use grapevine_cluster::{Entry, Value};
 use grapevine_service::ActError;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{IntoPyDict, PyBytes, PyDict, PyString, PyTuple};
+use pyo3::types::{IntoPyDict, PyBytes, PyDict, PyList, PyString, PyTuple};
+use pyo3::{IntoPyObjectExt, intern};
 use serde::Serialize;
 
 pub(crate) type Result<T> = std::result::Result<T, Problem>;
-
-const BYTES_KEY: &str = "$bytes";
 
 /// The Python objects that the conversions use.
 pub(crate) struct Imports {
@@ -134,13 +136,19 @@ pub(crate) fn loads(py: Python<'_>, json: &str) -> PyResult<Py<PyAny>> {
 #[pyfunction]
 pub(crate) fn untagged(form: Bound<'_, PyDict>) -> PyResult<Bound<'_, PyAny>> {
     if form.len() == 1
-        && let Some(item) = form.get_item(BYTES_KEY)?
-        && let Ok(text) = item.extract::<String>()
-        && let Ok(content) = Base64::decode_vec(&text)
+        && let Some(item) = form.get_item(intern!(form.py(), BYTES_KEY))?
+        && let Ok(text) = item.cast::<PyString>()
+        && let Ok(utf8) = text.encode_utf8()
+        && let Some(content) = bytes_of_base64(utf8.as_bytes())
     {
         return Ok(PyBytes::new(form.py(), &content).into_any());
     }
     Ok(form.into_any())
+}
+
+/// Decodes standard, padded Base64 on one line.
+pub(crate) fn bytes_of_base64(text: &[u8]) -> Option<Vec<u8>> {
+    STANDARD.decode(text).ok()
 }
 
 /// Converts `data` to dicts and lists, following its serde representation.
@@ -148,16 +156,83 @@ pub(crate) fn plain(py: Python<'_>, data: &impl Serialize) -> PyResult<Py<PyAny>
     loads(py, &serde_json::to_string(data).map_err(Problem::from)?)
 }
 
-/// The same as [`plain`], but faster for strings and whole numbers.
-fn value(py: Python<'_>, value: &Value) -> PyResult<Py<PyAny>> {
-    if let Some(text) = value.as_str() {
-        return Ok(PyString::new(py, text).into_any().unbind());
+/// Like [`plain`], for data that may have a field `value`, which doesn't go through JSON.
+pub(crate) fn plain_with_value<T: Serialize>(
+    py: Python<'_>,
+    mut data: T,
+    field: impl FnOnce(&mut T) -> Option<&mut Value>,
+) -> PyResult<Py<PyAny>> {
+    let null = || Value::from_msgpack([rmp::Marker::Null.to_u8()]);
+    let taken = field(&mut data).map(|field| std::mem::replace(field, null()));
+    let form = plain(py, &data)?;
+    if let Some(taken) = taken {
+        form.bind(py).set_item(intern!(py, "value"), value(py, &taken)?)?;
     }
-    let json = value.to_string();
-    match json.parse::<i64>() {
-        Ok(number) => Ok(number.into_pyobject(py)?.into_any().unbind()),
-        Err(_) => loads(py, &json),
+    Ok(form)
+}
+
+fn value<'py>(py: Python<'py>, value: &Value) -> PyResult<Bound<'py, PyAny>> {
+    read_items(value, |mut items| Reading { py, keys: Vec::new() }.next(&mut items))
+}
+
+/// Turns a value into what Python would make of its JSON.
+struct Reading<'a, 'py> {
+    py: Python<'py>,
+    /// The latest key at each position of a map. Records repeat their keys, and a string that is
+    /// used again needs no memory and no hashing.
+    keys: Vec<(Cow<'a, str>, Bound<'py, PyString>)>,
+}
+
+impl<'a, 'py> Reading<'a, 'py> {
+    fn next(&mut self, items: &mut Items<'a>) -> PyResult<Bound<'py, PyAny>> {
+        let py = self.py;
+        match items.read() {
+            Item::Bool(truth) => truth.into_bound_py_any(py),
+            Item::Signed(number) => number.into_bound_py_any(py),
+            Item::Unsigned(number) => number.into_bound_py_any(py),
+            Item::Single(number) if number.is_finite() => widened(number).into_bound_py_any(py),
+            Item::Double(number) if number.is_finite() => number.into_bound_py_any(py),
+            Item::Null | Item::Single(_) | Item::Double(_) => Ok(py.None().into_bound(py)),
+            Item::Text(text) => text.into_bound_py_any(py),
+            Item::Bytes(bytes) => Ok(PyBytes::new(py, bytes).into_any()),
+            Item::List(len) => {
+                let list = PyList::empty(py);
+                for _ in 0..len {
+                    list.append(self.next(items)?)?;
+                }
+                Ok(list.into_any())
+            }
+            Item::Map(len) => {
+                let dict = PyDict::new(py);
+                for position in 0..len as usize {
+                    let key = self.key(position, items.read_key());
+                    dict.set_item(key, self.next(items)?)?;
+                }
+                untagged(dict)
+            }
+        }
     }
+
+    fn key(&mut self, position: usize, text: Cow<'a, str>) -> Bound<'py, PyString> {
+        let latest = self.keys.get_mut(position);
+        if let Some((known, key)) = &latest
+            && *known == text
+        {
+            return key.clone();
+        }
+        let key = PyString::new(self.py, &text);
+        match latest {
+            Some(latest) => *latest = (text, key.clone()),
+            None => self.keys.push((text, key.clone())),
+        }
+        key
+    }
+}
+
+/// A fraction keeps its shortest digits, because 0.7 would otherwise read as 0.699999988079071.
+fn widened(number: f32) -> f64 {
+    let exact = f64::from(number);
+    if number.fract() == 0.0 { exact } else { number.to_string().parse().unwrap_or(exact) }
 }
 
 /// Creates a `grapevine.Entry`.

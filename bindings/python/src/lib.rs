@@ -12,9 +12,11 @@ mod convert;
 #[allow(unsafe_code)]
 mod guest;
 mod member;
+mod output;
 mod owned;
 mod source;
 mod task;
+mod walk;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -29,6 +31,7 @@ use convert::{Result, untagged};
 use member::Member;
 use source::{Kind, Source};
 use task::{Completions, Descriptor, Task};
+use walk::{Packed, Walk};
 
 /// The names of all settings as keyword arguments, each with the form of its value.
 #[pyfunction]
@@ -91,7 +94,8 @@ fn main(py: Python<'_>, words: Vec<OsString>) -> u8 {
 mod _native {
     #[pymodule_export]
     use super::{
-        Completions, Descriptor, Member, Source, Task, check_control, default_control, directives,
-        main, real_time, reserve_standard_streams, settings, take_log, untagged,
+        Completions, Descriptor, Member, Packed, Source, Task, Walk, check_control,
+        default_control, directives, main, real_time, reserve_standard_streams, settings, take_log,
+        untagged,
     };
 }

@@ -3,12 +3,14 @@
 use std::os::fd::{AsFd, AsRawFd, IntoRawFd, RawFd};
 use std::time::Duration;
 
-use grapevine_cluster::{Delivery, Pollable, RecvTimeoutError, SharedEntry, Subscription, Watch};
+use grapevine_cluster::{
+    Change, Delivery, Event, Pollable, RecvTimeoutError, SharedEntry, Subscription, Value, Watch,
+};
 use grapevine_embed::host::LogLine;
 use grapevine_service::{Failure, Inbox, IncomingCall, json};
 use pyo3::prelude::*;
 
-use crate::convert::{Problem, Result, plain};
+use crate::convert::{Problem, Result, plain, plain_with_value};
 use crate::owned::Owned;
 use crate::task::Descriptor;
 
@@ -70,10 +72,18 @@ impl Source {
     fn take(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         let now = Duration::ZERO;
         let item = match &*self.0.get()? {
-            Kind::Events(source) => source.recv_timeout(now).map(|it| plain(py, &it)),
-            Kind::Changes(source) => source.recv_timeout(now).map(|it| plain(py, &it)),
-            Kind::SharedChanges(source) => source.recv_timeout(now).map(|it| plain(py, &it)),
-            Kind::Messages(source) => source.recv_timeout(now).map(|it| plain(py, &it)),
+            Kind::Events(source) => {
+                source.recv_timeout(now).map(|it| plain_with_value(py, it, value_of_event))
+            }
+            Kind::Changes(source) => source
+                .recv_timeout(now)
+                .map(|it| plain_with_value(py, it, |it| Some(&mut entry_of(it).value))),
+            Kind::SharedChanges(source) => source
+                .recv_timeout(now)
+                .map(|it| plain_with_value(py, it, |it| Some(&mut entry_of(it).value))),
+            Kind::Messages(source) => {
+                source.recv_timeout(now).map(|it| plain_with_value(py, it, value_of_delivery))
+            }
             Kind::Calls(inbox) => match inbox.recv_timeout(now) {
                 Ok(call) => return Ok(read_or_refuse(py, inbox, &call)),
                 Err(error) => Err(error),
@@ -133,6 +143,25 @@ impl Source {
 
     fn close(&self) {
         self.0.close();
+    }
+}
+
+fn entry_of<T>(change: &mut Change<T>) -> &mut T {
+    let (Change::Added(entry) | Change::Updated(entry) | Change::Removed(entry)) = change;
+    entry
+}
+
+fn value_of_event(event: &mut Event) -> Option<&mut Value> {
+    match event {
+        Event::Update { value, .. } | Event::Expire { value, .. } => Some(value),
+        _ => None,
+    }
+}
+
+fn value_of_delivery(delivery: &mut Delivery) -> Option<&mut Value> {
+    match delivery {
+        Delivery::Message(message) => Some(&mut message.value),
+        _ => None,
     }
 }
 
