@@ -325,10 +325,27 @@ impl Inbox {
     /// # Errors
     /// Fails if the process has too many open files.
     pub fn pollable(self) -> std::io::Result<Pollable<Self>> {
+        let signal = self.poll_signal()?;
+        Ok(Pollable::new(self, signal))
+    }
+
+    /// Returns the descriptor of [`Inbox::pollable`], and creates it the first time. Not public API.
+    #[doc(hidden)]
+    pub fn poll_signal(&self) -> std::io::Result<Arc<PollSignal>> {
+        if let Some(signal) = self.queue.poll_signal.get() {
+            return Ok(signal.clone());
+        }
         let new = Arc::new(PollSignal::new()?);
         let signal = self.queue.poll_signal.get_or_init(|| new).clone();
         self.queue.update_readiness();
-        Ok(Pollable::new(self, signal))
+        Ok(signal)
+    }
+
+    /// Runs `listener` after each new call and when the inbox closes, so that many inboxes can
+    /// share their readers. It must not wait, and only the first one counts. Not public API.
+    #[doc(hidden)]
+    pub fn listen(&self, listener: impl Fn() + Send + Sync + 'static) {
+        let _ = self.queue.listener.set(Box::new(listener));
     }
 }
 
