@@ -7,6 +7,7 @@
 #![cfg(unix)]
 #![deny(unsafe_code)]
 
+mod board;
 mod convert;
 // A symlink, because the source package leaves out files that are outside the crate.
 #[allow(unsafe_code)]
@@ -27,6 +28,7 @@ use grapevine_embed::settings::Settings;
 use log::LevelFilter;
 use pyo3::prelude::*;
 
+use board::{Bell, Board, Seat};
 use convert::{Result, untagged};
 use member::Member;
 use source::{Kind, Source};
@@ -44,6 +46,13 @@ fn settings() -> BTreeMap<String, &'static str> {
 fn directives(pattern: &str) -> Result<(Option<f64>, bool)> {
     let message = grapevine_service::message(pattern, None)?;
     Ok((message.timeout().map(|timeout| timeout.as_secs_f64() * 1e3), message.is_idempotent()))
+}
+
+/// The form in which an agent names a pattern, unless the pattern is invalid.
+#[pyfunction]
+fn canonical(pattern: &str) -> Option<String> {
+    let parsed = guest::with_default_floats(|| pattern.parse::<grapevine_service::Pattern>());
+    Some(parsed.ok()?.to_string())
 }
 
 /// `level` is a number from Python's `logging`.
@@ -94,8 +103,8 @@ fn main(py: Python<'_>, words: Vec<OsString>) -> u8 {
 mod _native {
     #[pymodule_export]
     use super::{
-        Completions, Descriptor, Member, Packed, Source, Task, Walk, check_control,
-        default_control, directives, main, real_time, reserve_standard_streams, settings, take_log,
-        untagged,
+        Bell, Board, Completions, Descriptor, Member, Packed, Seat, Source, Task, Walk, canonical,
+        check_control, default_control, directives, main, real_time, reserve_standard_streams,
+        settings, take_log, untagged,
     };
 }

@@ -7,9 +7,10 @@ use grapevine_cluster::{
     Change, Delivery, Event, Pollable, RecvTimeoutError, SharedEntry, Subscription, Value, Watch,
 };
 use grapevine_embed::host::LogLine;
-use grapevine_service::{Failure, Inbox, IncomingCall, json};
+use grapevine_service::{Failure, Inbox, json};
 use pyo3::prelude::*;
 
+use crate::board::Bell;
 use crate::convert::{Problem, Result, plain, plain_with_value};
 use crate::owned::Owned;
 use crate::task::Descriptor;
@@ -19,20 +20,20 @@ pub(crate) enum Kind {
     Changes(Pollable<Watch>),
     SharedChanges(Pollable<Watch<SharedEntry>>),
     Messages(Pollable<Subscription<Delivery>>),
-    Calls(Pollable<Inbox>),
+    Calls(Inbox),
     Log(Pollable<Subscription<LogLine>>),
 }
 
 impl Kind {
-    fn descriptor(&self) -> Pollable<()> {
-        match self {
+    fn descriptor(&self) -> Result<Pollable<()>> {
+        Ok(match self {
             Kind::Events(source) => source.descriptor(),
             Kind::Changes(source) => source.descriptor(),
             Kind::SharedChanges(source) => source.descriptor(),
             Kind::Messages(source) => source.descriptor(),
-            Kind::Calls(source) => source.descriptor(),
+            Kind::Calls(inbox) => Pollable::new((), inbox.poll_signal()?),
             Kind::Log(source) => source.descriptor(),
-        }
+        })
     }
 }
 
@@ -55,17 +56,17 @@ impl Source {
 #[pymethods]
 impl Source {
     fn fileno(&self) -> Result<RawFd> {
-        Ok(self.0.get()?.descriptor().as_raw_fd())
+        Ok(self.0.get()?.descriptor()?.as_raw_fd())
     }
 
     /// Keeps the descriptor open during a wait, even if this source is closed.
     fn descriptor(&self) -> Result<Descriptor> {
-        Ok(Descriptor(Owned::new(self.0.get()?.descriptor())))
+        Ok(Descriptor(Owned::new(self.0.get()?.descriptor()?)))
     }
 
     /// Returns a copy of the descriptor, which the caller has to close.
     fn duplicate(&self) -> PyResult<RawFd> {
-        Ok(self.0.get()?.descriptor().as_fd().try_clone_to_owned()?.into_raw_fd())
+        Ok(self.0.get()?.descriptor()?.as_fd().try_clone_to_owned()?.into_raw_fd())
     }
 
     /// Returns the next item if one is available. Fails with `stopped` after the last one.
@@ -84,10 +85,7 @@ impl Source {
             Kind::Messages(source) => {
                 source.recv_timeout(now).map(|it| plain_with_value(py, it, value_of_delivery))
             }
-            Kind::Calls(inbox) => match inbox.recv_timeout(now) {
-                Ok(call) => return Ok(read_or_refuse(py, inbox, &call)),
-                Err(error) => Err(error),
-            },
+            Kind::Calls(inbox) => next_call(py, inbox).map(Ok),
             Kind::Log(source) => source
                 .recv_timeout(now)
                 .map(|it| plain(py, &(it.level.as_str(), it.target, it.text))),
@@ -99,6 +97,12 @@ impl Source {
                 Err(Problem::from(grapevine_cluster::Error::Stopped))?
             }
         }
+    }
+
+    /// Rings the bell for each new call, and at the end.
+    fn report_to(&self, bell: &Bell) -> Result<()> {
+        let ringer = bell.0.get()?;
+        self.with_inbox(|inbox| inbox.listen(move || ringer.ring()))
     }
 
     fn answer(&self, call: u64, result: &str) -> Result<()> {
@@ -166,11 +170,13 @@ fn value_of_delivery(delivery: &mut Delivery) -> Option<&mut Value> {
 }
 
 /// A message that Python can't parse must not end the thread that reads the calls.
-fn read_or_refuse(py: Python<'_>, inbox: &Inbox, call: &IncomingCall) -> Option<Py<PyAny>> {
-    let form = plain(py, call);
-    if let Err(error) = &form {
-        let text = format!("Python cannot read this JSON: {error}");
+fn next_call(py: Python<'_>, inbox: &Inbox) -> std::result::Result<Py<PyAny>, RecvTimeoutError> {
+    loop {
+        let call = inbox.recv_timeout(Duration::ZERO)?;
+        let text = match plain(py, &call) {
+            Ok(form) => return Ok(form),
+            Err(error) => format!("Python cannot read this JSON: {error}"),
+        };
         inbox.answer(call.context.id(), Err(Failure::new("invalid_message", text).not_run()));
     }
-    form.ok()
 }

@@ -1,6 +1,6 @@
 """A client for an agent, with the same methods as `_native.Member`.
 
-All requests of a process share one link, and each stream and offer has a link of its own. After an
+All requests of a process share one link, each stream has its own, and offers share others. After an
 agent restart, a link only repeats what it had asked for: the agent works out the rest.
 """
 
@@ -17,16 +17,17 @@ import threading
 import time
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Callable, NamedTuple
+from functools import partial
+from typing import Any, Callable, NamedTuple, TypeVar
 
 from . import _native
 from ._copy import Copy
-from ._feeds import WAITING, AnyFeed, ChangeFeed, EventFeed, Feed, MessageFeed
+from ._feeds import WAITING, ChangeFeed, EventFeed, Feed, MessageFeed
 from ._forks import check_thread_is_safe, is_before_uwsgi_fork, not_for_children, notice_fork
 from ._link import REPLY_TIME, Connection, Link, Request, check_access, fields, in_parts
 from ._link import link_threads
 from ._log import log
-from ._offers import CallFeed, Ticket
+from ._offers import CallFeed, Offers, Ticket
 from ._outages import MainLink
 from ._types import Entry, Error, entry_of, milliseconds, reported
 from ._values import dumps
@@ -42,6 +43,8 @@ MAX_INHERITED_AGE = 10
 OUTAGE = ("no_agent", "not_joined")
 # The errors after which a read falls back on the copy.
 NO_ANSWER = (*OUTAGE, "stopped", "too_many_connections")
+
+Opened = TypeVar("Opened")
 
 
 class Phase(enum.IntEnum):
@@ -181,11 +184,14 @@ class Agent:
         self._links = []
         # A signal handler may use the node, too.
         self._starting = threading.RLock()
-        # Each offer has its own connection. This tells the agent that they belong together.
-        self._worker = int.from_bytes(os.urandom(6), "big")
+        # This tells the agent that the connections of this process belong together.
+        self.worker = int.from_bytes(os.urandom(6), "big")
         self._subscriptions: weakref.WeakValueDictionary[int, MessageFeed]
         self._subscriptions = weakref.WeakValueDictionary()
-        self.offers: weakref.WeakValueDictionary[int, CallFeed] = weakref.WeakValueDictionary()
+        self.offers = Offers(self)
+        # The last call that each incoming call has made.
+        self._latest_calls: weakref.WeakValueDictionary[Ticket, CallRequest]
+        self._latest_calls = weakref.WeakValueDictionary()
         # The announcements that were made during an outage.
         self._deferred: dict[str, str] = {}
         # Only the link's thread uses these.
@@ -194,6 +200,9 @@ class Agent:
 
     def is_down(self) -> bool:
         return bool(self._links) and self._links[0].is_down()
+
+    def is_leaving(self) -> bool:
+        return self._phase > Phase.RUNNING
 
     # The link's thread calls the next five methods.
 
@@ -321,16 +330,15 @@ class Agent:
         return self._submit_work(MessageRequest(text, timeout, self.reply_time))
 
     def subscribe_topic(self, topic: str) -> Feed:
-        feed = self._follow(MessageFeed, fields("subscribe", topic=topic))
+        start = partial(MessageFeed, self, fields("subscribe", topic=topic))
+        feed = self._open(start, waits_for_join=True)
         self._subscriptions[id(feed)] = feed
         return feed
 
-    def offer(self, pattern: str) -> Feed:
+    def offer(self, pattern: str, has_handler: bool) -> CallFeed:
         notice_fork()
         self._refuse_from(Phase.DRAINING)
-        feed = self._follow(CallFeed, fields("serve", pattern=pattern, worker=self._worker))
-        self.offers[id(feed)] = feed
-        return feed
+        return self._open(partial(CallFeed, self, pattern, has_handler))
 
     def call(
         self, kind: str, pattern: str, data: str | None, options: str, parent: Ticket | None
@@ -348,12 +356,15 @@ class Agent:
             self._refuse_from(Phase.DRAINING)
         # A stopping agent needs this to recognize a handler that hasn't passed on its context. But
         # it also leads calls to withdrawn offers, which would then never run dry.
-        withdrawn = [feed for feed in self._offers() if feed.is_withdrawn]
-        is_finishing = any(parent in feed.unanswered() for feed in withdrawn)
+        withdrawn = self.offers.withdrawn.copy()
+        is_finishing = parent and any(parent in feed.unanswered() for feed in withdrawn)
         if is_finishing or self._phase == Phase.DRAINING or not withdrawn:
-            chosen["worker"] = self._worker
+            chosen["worker"] = self.worker
         text = fields(kind, {"data": data}, message=pattern, **chosen)
-        return self._submit_work(CallRequest(text, timeout, idempotent, parent))
+        request = CallRequest(text, timeout, idempotent, parent)
+        if parent:
+            self._latest_calls[parent] = request
+        return self._submit_work(request)
 
     def notify(self, text: str) -> None:
         """Sends a request without waiting for its reply, unless this node is stopping."""
@@ -366,7 +377,7 @@ class Agent:
         return [request for request in self._requests() if isinstance(request, CallRequest)]
 
     def has_early_calls(self) -> bool:
-        return any(call.is_early for feed in self._offers() for call in feed.unanswered())
+        return any(call.is_early for feed in self.offers.feeds() for call in feed.unanswered())
 
     def enter(self, phase: Phase) -> None:
         notice_fork()
@@ -386,7 +397,8 @@ class Agent:
 
         They travel over another connection, and would fail if the answer overtook them.
         """
-        if any(request.parent == parent for request in self.calls_under_way()):
+        latest = self._latest_calls.pop(parent, None)
+        if latest and not latest._outcomes:
             self._link().submit(Request(fields("health"), self.reply_time)).listen(answer)
         else:
             answer()
@@ -440,22 +452,23 @@ class Agent:
             return True
         return self.has_early_calls()
 
-    def _offers(self) -> list[CallFeed]:
-        return [feed for reference in self.offers.valuerefs() if (feed := reference())]
-
     def _requests(self) -> list[Request]:
         notice_fork()
         return self._links[0].requests() if self._links else []
 
-    def _follow(self, kind: type[AnyFeed], request: str) -> AnyFeed:
+    def _follow(self, kind: type[Feed], request: str) -> Feed:
+        return self._open(partial(kind, self, request))
+
+    def _open(self, start: Callable[[bool], Opened], waits_for_join: bool = False) -> Opened:
+        """`start` opens a stream or an offer, and takes whether it is deferred."""
         check_thread_is_safe()
         with self._unless_optional():
             # Only the main link knows for how long an outage has lasted.
-            if self._ask(fields("health"))["health"] == "joining" and kind is MessageFeed:
+            if self._ask(fields("health"))["health"] == "joining" and waits_for_join:
                 # The agent confirms only once it has joined, which would look like silence.
                 self._query("services")
-            return kind(self, request, is_deferred=False)
-        return kind(self, request, is_deferred=True)
+            return start(False)
+        return start(True)
 
     @contextlib.contextmanager
     def _unless_optional(self) -> Iterator[None]:

@@ -6,8 +6,8 @@ import math
 import time
 from typing import Any, NamedTuple
 
-from ._link import fields
-from ._values import dumps, loads
+from ._link import LINE, fields
+from ._values import loads
 
 # How many reads to remember while there is no agent to answer them.
 MAX_SOUGHT = 256
@@ -53,7 +53,7 @@ class Copy:
             self._incoming.pop(event["key"], None)
         elif event["event"] == "change":
             expires = time.monotonic() + event.get("ttl_ms", math.inf) / 1000
-            self._incoming[event["key"]] = Copied(dumps(event), expires)
+            self._incoming[event["key"]] = Copied(event[LINE], expires)
 
     def get(self, key: str) -> Any:
         copied = self._keys.get(key)

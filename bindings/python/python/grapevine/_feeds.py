@@ -6,15 +6,16 @@ import collections
 import copy
 import math
 import os
+import socket
 import threading
 import time
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ._forks import not_for_children, notice_fork, unshared_pair
-from ._link import LINE_BYTES, RETRY, Connection, Link, Request, ended, in_parts
+from ._link import LINE, RETRY, Connection, Link, Request, ended, in_parts
 from ._types import Error, reported
-from ._values import dumps
+from ._values import dumps, loads
 from ._waiting import Steps, take
 
 if TYPE_CHECKING:
@@ -25,24 +26,126 @@ WAITING = 1024
 WAITING_BYTES = 8 << 20
 
 
-class Feed:
-    """The events that follow a request, with a descriptor that is readable while any are queued."""
+class Queue:
+    """Items from a link's thread, with a descriptor that is readable while any are queued."""
 
-    def __init__(self, agent: Agent, request: str, is_deferred: bool) -> None:
-        """A deferred feed doesn't wait for the agent, but begins as if that had restarted."""
-        self._agent = agent
-        self._request = request
+    def __init__(self) -> None:
         self._items: collections.deque[Any] = collections.deque()
         self._bytes = 0
         self._refusal: Error | None = None
         self._create_locks()
-        # Whether the descriptor is in use, and whether it is readable.
-        self._is_polled = False
+        # The descriptor and its other end, once someone has asked for it.
+        self._sockets: tuple[socket.socket, ...] = ()
         self._is_readable = False
         self._ended: str | None = None
-        self._is_confirmed = is_deferred
-        self._reader, self._writer = unshared_pair()
         not_for_children.add(self)
+
+    def fileno(self) -> int:
+        notice_fork()
+        with self._lock:
+            self._check()
+            self._sockets = self._sockets or unshared_pair()
+            self._update_descriptor()
+            return self._sockets[0].fileno()
+
+    def duplicate(self) -> int:
+        notice_fork()
+        with self._lock:
+            return os.dup(self.fileno())
+
+    def wait(self, timeout: float) -> None:
+        with self._lock:
+            if not self._items and not self._ended and not self._refusal:
+                self._arrived.wait(timeout)
+
+    def take(self) -> Any:
+        notice_fork()
+        with self._lock:
+            if self._ended:
+                raise ended(self._ended)
+            if not self._items:
+                if self._refusal:
+                    self._hang_up()
+                    raise copy.copy(self._refusal)
+                return None
+            item = self._items.popleft()
+            self._bytes -= len(item.pop(LINE, ""))
+            self._update_descriptor()
+            self._changed.notify()
+            return item
+
+    def take_all(self) -> list[Any]:
+        """Like calling `take` until there is nothing left."""
+        notice_fork()
+        with self._lock:
+            self._check()
+            items = list(self._items)
+            self._items.clear()
+            self._bytes = 0
+            self._update_descriptor()
+            self._changed.notify()
+            self.take()
+            return items
+
+    def close(self) -> None:
+        notice_fork()
+        self._hang_up()
+        self._close_queue("closed")
+
+    def abandon(self) -> None:
+        self._create_locks()
+        self._close_queue("forked")
+
+    def _hang_up(self) -> None:
+        """Makes the agent stop sending."""
+        raise NotImplementedError
+
+    def _create_locks(self) -> None:
+        self._lock = threading.RLock()
+        # The link's thread waits on the first for room, and readers on the second for items.
+        self._changed = threading.Condition(self._lock)
+        self._arrived = threading.Condition(self._lock)
+
+    def _append(self, item: Any) -> None:
+        """The caller holds the lock."""
+        if not self._ended and not self._refusal:
+            self._items.append(item)
+            self._bytes += len(item.get(LINE, ""))
+            self._update_descriptor()
+            self._arrived.notify()
+
+    def _update_descriptor(self) -> None:
+        if self._sockets and self._is_readable != bool(self._items or self._refusal):
+            reader, writer = self._sockets
+            self._is_readable = not self._is_readable
+            if self._is_readable:
+                writer.send(b"1")
+            else:
+                reader.recv(1)
+
+    def _check(self) -> None:
+        notice_fork()
+        if self._ended:
+            raise ended(self._ended)
+
+    def _close_queue(self, code: str) -> None:
+        with self._lock:
+            self._ended = self._ended or code
+            for end in reversed(self._sockets):
+                end.close()
+            self._arrived.notify_all()
+            self._changed.notify_all()
+
+
+class Feed(Queue):
+    """The events that follow a request, over a link of their own."""
+
+    def __init__(self, agent: Agent, request: str, is_deferred: bool) -> None:
+        """A deferred feed doesn't wait for the agent, but begins as if that had restarted."""
+        super().__init__()
+        self._agent = agent
+        self._request = request
+        self._is_confirmed = is_deferred
         self._link = Link(
             agent.locate, agent.timeout, self._greet, self._receive, on_refusal=self._refused
         )
@@ -55,52 +158,8 @@ class Feed:
             self.close()
             raise
 
-    def fileno(self) -> int:
-        notice_fork()
-        with self._changed:
-            self._check()
-            self._is_polled = True
-            self._update_descriptor()
-            return self._reader.fileno()
-
-    def duplicate(self) -> int:
-        notice_fork()
-        with self._changed:
-            return os.dup(self.fileno())
-
-    def wait(self, timeout: float) -> None:
-        with self._arrived:
-            if not self._items and not self._ended and not self._refusal:
-                self._arrived.wait(timeout)
-
-    def take(self) -> Any:
-        notice_fork()
-        with self._changed:
-            self._check()
-            if not self._items:
-                if self._refusal:
-                    self._link.close()
-                    raise copy.copy(self._refusal)
-                return None
-            item = self._items.popleft()
-            self._bytes -= item.pop(LINE_BYTES, 0)
-            self._update_descriptor()
-            self._changed.notify_all()
-            return item
-
-    def close(self) -> None:
-        notice_fork()
+    def _hang_up(self) -> None:
         self._link.close()
-        self._close_queue("closed")
-
-    def abandon(self) -> None:
-        self._create_locks()
-        self._close_queue("forked")
-
-    def _create_locks(self) -> None:
-        lock = threading.RLock()
-        self._changed = threading.Condition(lock)
-        self._arrived = threading.Condition(lock)
 
     def _confirm(self, _reply: Any) -> None:
         self._is_confirmed = True
@@ -132,41 +191,10 @@ class Feed:
         return len(self._items) < WAITING and self._bytes < WAITING_BYTES
 
     def _put(self, item: Any) -> None:
-        with self._changed:
-            self._changed.wait_for(lambda: self._ended or self._has_room())
+        with self._lock:
+            while not self._ended and not self._has_room():
+                self._changed.wait()
             self._append(item)
-
-    def _append(self, item: Any) -> None:
-        with self._changed:
-            if not self._ended and not self._refusal:
-                self._items.append(item)
-                self._bytes += item.get(LINE_BYTES, 0)
-                self._update_descriptor()
-                self._arrived.notify()
-
-    def _update_descriptor(self) -> None:
-        if self._is_polled and self._is_readable != bool(self._items or self._refusal):
-            self._is_readable = not self._is_readable
-            if self._is_readable:
-                self._writer.send(b"1")
-            else:
-                self._reader.recv(1)
-
-    def _check(self) -> None:
-        notice_fork()
-        if self._ended:
-            raise ended(self._ended)
-
-    def _close_queue(self, code: str) -> None:
-        with self._changed:
-            self._ended = self._ended or code
-            self._writer.close()
-            self._reader.close()
-            self._arrived.notify_all()
-            self._changed.notify_all()
-
-
-AnyFeed = TypeVar("AnyFeed", bound=Feed)
 
 
 class EventFeed(Feed):
@@ -220,29 +248,33 @@ class ChangeFeed(Feed):
 
     def _has_room(self) -> bool:
         """The entries themselves always fit, so that the initial state can be complete."""
+        if not self._progress:
+            return True
         if self._progress == "syncing" and time.monotonic() < self._awaited_until:
             return True  # `initial` is about to take everything
         extra_items = len(self._items) - len(self._known)
         extra_bytes = self._bytes - self._known_bytes
-        return not self._progress or extra_items < WAITING and extra_bytes < WAITING_BYTES
+        return extra_items < WAITING and extra_bytes < WAITING_BYTES
 
     def _receive(self, event: Any, connection: Connection) -> None:
-        if event["event"] in ("syncing", "synced"):
-            with self._changed:
-                self._progress = event["event"]
-                self._changed.notify_all()
         if event["event"] != "change":
+            if event["event"] in ("syncing", "synced"):
+                with self._changed:
+                    self._progress = event["event"]
+                    self._changed.notify_all()
             return
         # A shared key has no peer.
         place = event.get("peer"), event["key"]
         self._known_bytes -= len(self._known.pop(place, ""))
         if event["change"] != "removed":
             # As text, because the reader may modify the value.
-            skipped = ("event", "change", LINE_BYTES)
-            entry = {name: it for name, it in event.items() if name not in skipped}
-            self._known[place] = dumps(entry)
-            self._known_bytes += len(self._known[place])
+            self._known[place] = event[LINE]
+            self._known_bytes += len(event[LINE])
         self._put(event)
 
     def _resume(self) -> Iterable[str]:
-        return [*in_parts("known", self._known.values()), *super()._resume()]
+        return [*in_parts("known", map(_entry_in, self._known.values())), *super()._resume()]
+
+
+def _entry_in(line: str) -> str:
+    return dumps({name: it for name, it in loads(line).items() if name not in ("event", "change")})

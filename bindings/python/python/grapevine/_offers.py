@@ -1,20 +1,25 @@
-"""The offers of an attached node, and the calls that arrive for them."""
+"""The offers of an attached node, and the calls that arrive for them.
+
+Offers share their links, so that a pattern costs no thread and no connection. The agent allows a
+pattern once per connection, so a process that offers it twice needs two links.
+"""
 
 from __future__ import annotations
 
 import collections
 import contextlib
 import json
+import threading
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 
 from . import _native
-from ._feeds import WAITING, Feed
+from ._feeds import WAITING, Queue
 from ._forks import notice_fork
-from ._link import LINE_BYTES, REPLY_TIME, Connection, Request, fields
+from ._link import LINE, REPLY_TIME, Connection, Link, Request, fields
 from ._log import log
 from ._types import Error
-from ._waiting import Reply
+from ._waiting import Reply, take
 
 if TYPE_CHECKING:
     from ._agent import Agent
@@ -23,6 +28,11 @@ if TYPE_CHECKING:
 WAITING_CALL_BYTES = 256 << 20
 # How long a pattern stays offered after its last worker exits, so a replacement can take over.
 LINGER_MS = 5000
+# How many offers without a handler get a link to themselves. An application may withdraw those one
+# by one as it stops, and the agent only sees a stop if a whole connection is withdrawn.
+MAX_PRIVATE_LINKS = 16
+NOT_RUN = "the application has withdrawn this pattern; the action was not run"
+MAY_HAVE_RUN = "the application serving this pattern has withdrawn it; the action may have run"
 
 
 class Ticket(NamedTuple):
@@ -38,30 +48,120 @@ class Ticket(NamedTuple):
     is_early: bool
 
 
-class CallFeed(Feed):
-    def __init__(self, agent: Agent, request: str, is_deferred: bool) -> None:
+class OfferRequest(Request):
+    """It is dropped once its `feed` has ended, because another offer may have the pattern then."""
+
+    def __init__(
+        self, text: str, wait: float, on_reply: Callable[[Any], None], feed: CallFeed | None
+    ) -> None:
+        super().__init__(text, wait, on_reply)
+        self._feed = feed
+
+    def format(self) -> str | None:
+        return None if self._feed and self._feed._ended else self.text
+
+
+class Offers:
+    """All offers of an attached node in this process."""
+
+    def __init__(self, agent: Agent) -> None:
+        self.links: list[OfferLink] = []
+        # Each outgoing call looks at these.
+        self.withdrawn: set[CallFeed] = set()
+        # Held while an offer joins or leaves a link. A finalizer may close one.
+        self.lock = threading.RLock()
+        self._agent = agent
+
+    def feeds(self) -> list[CallFeed]:
+        return [feed for link in self.links.copy() for feed in link.feeds.copy().values()]
+
+    def place(self, feed: CallFeed, has_handler: bool) -> OfferLink:
+        """Finds a link for an offer. The caller holds the lock."""
+        is_private = not has_handler and sum(it.is_private for it in self.links) < MAX_PRIVATE_LINKS
+        for link in self.links:
+            if not is_private and link.has_room_for(feed.pattern):
+                return link
+        link = OfferLink(self._agent, is_private)
+        self.links.append(link)
+        return link
+
+
+class OfferLink(Link):
+    def __init__(self, agent: Agent, is_private: bool) -> None:
+        self.is_private = is_private
+        self.feeds: dict[str, CallFeed] = {}
+        # The offer that has withdrawn the whole connection, and that waits on behalf of the others.
+        self.stopped_by: CallFeed | None = None
+        self.is_stop_confirmed = False
+        super().__init__(agent.locate, agent.timeout, self._resume, self._dispatch)
+
+    def has_room_for(self, pattern: str) -> bool:
+        return not (self.is_private or self.stopped_by or self._ended or pattern in self.feeds)
+
+    def _resume(self) -> Iterable[str]:
+        feeds = self.feeds.copy().values()
+        return [feed.request for feed in feeds if feed.is_confirmed and not feed.is_withdrawn]
+
+    def _dispatch(self, event: Any, connection: Connection) -> None:
+        if event["event"] == "finishing":
+            numbers = set(event["calls"])
+            for feed in self.feeds.copy().values():
+                feed.recall(connection, numbers)
+        elif event["event"] == "call":
+            receiver = self.feeds.get(event["pattern"])
+            if not receiver or not receiver.receive(event, connection):
+                self.note(connection, _refusal(event["call"], "withdrawn", NOT_RUN, None, True))
+
+
+class CallFeed(Queue):
+    def __init__(self, agent: Agent, pattern: str, has_handler: bool, is_deferred: bool) -> None:
+        """A deferred offer doesn't wait for the agent, but begins as if that had restarted."""
+        self._bell: _native.Bell | None = None
+        super().__init__()
+        # As in the agent's calls. The agent says what is wrong with an invalid one.
+        self.pattern = _native.canonical(pattern) or pattern
+        self.request = fields("serve", pattern=pattern, worker=agent.worker)
+        # Whether a new connection has to repeat the request.
+        self.is_confirmed = is_deferred
         self.is_withdrawn = False
+        self._agent = agent
+        self._offers = agent.offers
         self._is_withdrawal_confirmed = False
         # The calls that have no answer yet, read or not.
         self._unanswered: set[Ticket] = set()
         self._failing_over: set[Ticket] = set()
-        super().__init__(agent, request, is_deferred)
+        with self._offers.lock:
+            self._link = self._offers.place(self, has_handler)
+            self._link.feeds[self.pattern] = self
+        try:
+            self._begin()
+        except BaseException:
+            self.close()
+            raise
+
+    def report_to(self, bell: _native.Bell) -> None:
+        """Rings the bell for each new call, and at the end."""
+        self._bell = bell
 
     def answer(self, call: Ticket, result: str) -> None:
         self._reply(call, fields("reply", {"result": result}, call=call.number))
 
     def refuse(self, call: Ticket, code: str, text: str, details: str, not_run: bool) -> None:
-        error = {"code": code, "message": text, "details": json.loads(details), "not_run": not_run}
-        self._reply(call, fields("reply", call=call.number, error=error))
+        self._reply(call, _refusal(call.number, code, text, json.loads(details), not_run))
 
     def withdraw(self, timeout: int) -> Reply | None:
         """Stops accepting calls. The agent replies once every call has been answered."""
-        self.is_withdrawn = True
         self._check()
+        with self._offers.lock:
+            is_whole = self._withdraw_here()
+        if is_whole and self._link.stopped_by is not self:
+            return None
         if not self._link.connection or self._agent.is_down():
             return None
-        text = fields("withdraw", linger_ms=LINGER_MS, timeout_ms=timeout)
-        request = Request(text, timeout / 1000 + REPLY_TIME, self._confirm_withdrawal)
+        pattern = None if is_whole else self.pattern
+        text = fields("withdraw", pattern=pattern, linger_ms=LINGER_MS, timeout_ms=timeout)
+        wait = timeout / 1000 + REPLY_TIME
+        request = OfferRequest(text, wait, self._confirm_withdrawal, None if is_whole else self)
         request.is_repeatable = False
         request.is_cancelable = False
         # A shutdown begins with such a request, so it notices a frozen agent.
@@ -95,14 +195,95 @@ class CallFeed(Feed):
 
     def close(self) -> None:
         notice_fork()
-        with self._changed:
+        with self._lock:
+            if self._ended:
+                return
             self._give_back(self._take_unread(lambda _: True))
-            super().close()
+            # A connection that stays open doesn't tell the agent that these calls are lost.
+            if len(self._link.feeds) > 1:
+                for call in self.unanswered():
+                    self.refuse(call, "connection_lost", MAY_HAVE_RUN, "null", False)
+            self._close_queue("closed")
+        self._hang_up()
         self._link.join()
-        self._agent.offers.pop(id(self), None)
+
+    def receive(self, event: Any, connection: Connection) -> bool:
+        """Queues or refuses a call. Returns False if the offer has ended."""
+        deadline = event["deadline_ms"] / 1000
+        is_early = not (self._is_withdrawal_confirmed or self._link.is_stop_confirmed)
+        ticket = Ticket(connection, event["call"], deadline, "must_run" in event, is_early)
+        event["ticket"] = ticket
+        if len(self._unanswered) >= WAITING or not self._has_room():
+            self._forget_expired()
+        # The link must not wait for room, because it also sends the answers.
+        if not self._has_room():
+            text = "too many calls are waiting for the application"
+            log.warn_of_limit(text)
+            self._link.note(connection, _refusal(ticket.number, "overloaded", text, None, True))
+            return True
+        with self._lock:
+            if self._ended:
+                return False
+            self._unanswered.add(ticket)
+            self._append(event)
+        if self._bell:
+            self._bell.ring()
+        return True
+
+    def recall(self, connection: Connection, numbers: set[int]) -> None:
+        """Gives these calls back to an agent that is stopping, unless they have started."""
+        calls = [call for call in self.unanswered() if call.connection is connection]
+        with contextlib.suppress(Error):
+            self._recall(call for call in calls if call.number in numbers)
+
+    def _begin(self) -> None:
+        if not self.is_confirmed:
+            request = OfferRequest(self.request, self._agent.reply_time, self._confirm, self)
+            # The agent has just answered, even if this link hasn't noticed the end of an outage.
+            request.patience = threading.TIMEOUT_MAX
+            take(self._link.submit(request))
+        elif connection := self._link.connection:
+            self._link.note(connection, self.request)
+
+    def _withdraw_here(self) -> bool:
+        """Returns whether the whole connection is withdrawn, which the agent takes for a stop."""
+        link = self._link
+        withdrawn = [self]
+        is_alone = len(link.feeds) == 1 and not self.is_withdrawn
+        if not link.stopped_by and (is_alone or self._agent.is_leaving()):
+            link.stopped_by = self
+            withdrawn = list(link.feeds.values())
+        for feed in withdrawn:
+            feed.is_withdrawn = True
+        self._offers.withdrawn.update(withdrawn)
+        return link.stopped_by is not None
+
+    def _hang_up(self) -> None:
+        link = self._link
+        with self._offers.lock:
+            self._offers.withdrawn.discard(self)
+            del link.feeds[self.pattern]
+            if not link.feeds:
+                self._offers.links.remove(link)
+                link.close()
+            elif not link.stopped_by and not self._is_withdrawal_confirmed and link.connection:
+                linger = LINGER_MS if self.is_withdrawn else 0
+                text = fields("withdraw", pattern=self.pattern, linger_ms=linger)
+                # No request has this ID, so the reply is ignored.
+                link.note(link.connection, f'"id":0,{text}')
+
+    def _close_queue(self, code: str) -> None:
+        super()._close_queue(code)
+        if self._bell:
+            self._bell.ring()
+
+    def _confirm(self, _reply: Any) -> None:
+        self.is_confirmed = True
 
     def _confirm_withdrawal(self, _reply: Any) -> None:
         self._is_withdrawal_confirmed = True
+        if self._link.stopped_by is self:
+            self._link.is_stop_confirmed = True
 
     def _recall(self, calls: Iterable[Ticket]) -> None:
         with self._changed:
@@ -110,40 +291,11 @@ class CallFeed(Feed):
             self._give_back(self._take_unread(self.should_fail_over))
 
     def _give_back(self, calls: Iterable[Ticket]) -> None:
-        text = "the application has withdrawn this pattern; the action was not run"
         for call in calls:
-            self.refuse(call, "withdrawn", text, "null", True)
-
-    def _resume(self) -> Iterable[str]:
-        return () if self.is_withdrawn else [self._request]
-
-    def _refused(self, error: Error) -> None:
-        """An offer goes on, because the agent may only have refused one answer."""
+            self.refuse(call, "withdrawn", NOT_RUN, "null", True)
 
     def _has_room(self) -> bool:
         return len(self._items) < WAITING and self._bytes < WAITING_CALL_BYTES
-
-    def _receive(self, event: Any, connection: Connection) -> None:
-        if event["event"] == "finishing":
-            calls = [call for call in self.unanswered() if call.connection is connection]
-            self._recall(call for call in calls if call.number in event["calls"])
-        if event["event"] != "call":
-            return
-        deadline = event["deadline_ms"] / 1000
-        is_early = not self._is_withdrawal_confirmed
-        ticket = Ticket(connection, event["call"], deadline, "must_run" in event, is_early)
-        event["ticket"] = ticket
-        if len(self._unanswered) >= WAITING or not self._has_room():
-            self._forget_expired()
-        # The link must not wait for room, because it also sends the answers.
-        if not self._has_room():
-            with contextlib.suppress(Error):
-                text = "too many calls are waiting for the application"
-                log.warn_of_limit(text)
-                self.refuse(ticket, "overloaded", text, "null", True)
-            return
-        self._unanswered.add(ticket)
-        self._put(event)
 
     def _forget_expired(self) -> None:
         now = _native.real_time()
@@ -156,7 +308,7 @@ class CallFeed(Feed):
                 return []
             taken = [it["ticket"] for it in self._items if is_taken(it["ticket"])]
             self._items = collections.deque(it for it in self._items if not is_taken(it["ticket"]))
-            self._bytes = sum(it[LINE_BYTES] for it in self._items)
+            self._bytes = sum(len(it[LINE]) for it in self._items)
             self._update_descriptor()
             return taken
 
@@ -167,3 +319,8 @@ class CallFeed(Feed):
 
         self._check()
         self._agent.after_calls_for(call, send)
+
+
+def _refusal(number: int, code: str, text: str, details: Any, not_run: bool) -> str:
+    error = {"code": code, "message": text, "details": details, "not_run": not_run}
+    return fields("reply", call=number, error=error)
