@@ -12,23 +12,7 @@ anything that JSON can express. Times are in seconds. Each method that waits for
 asyncio variant, such as `await node.act_async(...)`.
 """
 
-from ._node import Node, attach
-from ._options import CallOptions, SendOptions, Settings
-from ._serving import Call, Calls
-from ._sharing import SharedKeys, Topic
-from ._streams import Events, Messages, Pending, SharedWatch, Watch
-from ._types import (
-    Answer,
-    Entry,
-    Error,
-    Event,
-    Member,
-    Message,
-    Missed,
-    PathStats,
-    Service,
-    SharedEntry,
-)
+import sys as _sys
 
 __all__ = [
     "Answer",
@@ -56,3 +40,47 @@ __all__ = [
     "Watch",
     "attach",
 ]
+
+# Importing `typing` for this would take longer than most commands of the CLI.
+TYPE_CHECKING = False
+
+
+def _is_cli() -> bool:
+    """Whether this process is `grapevine ...` or `python -m grapevine ...`."""
+    words = getattr(_sys, "argv", None) or [""]
+    program = words[0]
+    # Until Python has found the module, only the original arguments name it.
+    if program == "-m" and len(original := getattr(_sys, "orig_argv", ())) > len(words):
+        program = original[-len(words)]
+    return program.rpartition("/")[2] == "grapevine"
+
+
+# An application gets everything at once, because the order of exit and fork hooks matters.
+if TYPE_CHECKING or "_is_needed" in globals() or not _is_cli():
+    from ._node import Node, attach
+    from ._options import CallOptions, SendOptions, Settings
+    from ._serving import Call, Calls
+    from ._sharing import SharedKeys, Topic
+    from ._streams import Events, Messages, Pending, SharedWatch, Watch
+    from ._types import (
+        Answer,
+        Entry,
+        Error,
+        Event,
+        Member,
+        Message,
+        Missed,
+        PathStats,
+        Service,
+        SharedEntry,
+    )
+else:
+
+    def __getattr__(name: str) -> object:
+        """The CLI needs none of the names, but an application may be called `grapevine` too."""
+        if name not in __all__:
+            raise AttributeError(f"module 'grapevine' has no attribute '{name}'")
+        import importlib
+
+        globals()["_is_needed"] = True
+        return getattr(importlib.reload(_sys.modules[__name__]), name)
