@@ -71,7 +71,7 @@ impl Board {
 
     fn seat(&self) -> Result<Seat> {
         guest::prepare();
-        let signal = Arc::new(PollSignal::new()?);
+        let signal = Arc::new(PollSignal::unset()?);
         let waiter = Waiter { board: self.0.get()?, signal: signal.clone() };
         Ok(Seat(Owned::new(Pollable::new(waiter, signal))))
     }
