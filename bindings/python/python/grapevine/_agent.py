@@ -189,9 +189,8 @@ class Agent:
         self._subscriptions: weakref.WeakValueDictionary[int, MessageFeed]
         self._subscriptions = weakref.WeakValueDictionary()
         self.offers = Offers(self)
-        # The last call that each incoming call has made.
-        self._latest_calls: weakref.WeakValueDictionary[Ticket, CallRequest]
-        self._latest_calls = weakref.WeakValueDictionary()
+        # For the `id` of each call under way that a handler has made, the handler's own call.
+        self._nested: dict[int, Ticket] = {}
         # The announcements that were made during an outage.
         self._deferred: dict[str, str] = {}
         # Only the link's thread uses these.
@@ -361,10 +360,11 @@ class Agent:
         if is_finishing or self._phase == Phase.DRAINING or not withdrawn:
             chosen["worker"] = self.worker
         text = fields(kind, {"data": data}, message=pattern, **chosen)
-        request = CallRequest(text, timeout, idempotent, parent)
+        request = self._submit_work(CallRequest(text, timeout, idempotent, parent))
         if parent:
-            self._latest_calls[parent] = request
-        return self._submit_work(request)
+            self._nested[id(request)] = parent
+            request.listen(partial(self._nested.pop, id(request), None))
+        return request
 
     def notify(self, text: str) -> None:
         """Sends a request without waiting for its reply, unless this node is stopping."""
@@ -397,8 +397,7 @@ class Agent:
 
         They travel over another connection, and would fail if the answer overtook them.
         """
-        latest = self._latest_calls.pop(parent, None)
-        if latest and not latest._outcomes:
+        if parent in self._nested.copy().values():
             self._link().submit(Request(fields("health"), self.reply_time)).listen(answer)
         else:
             answer()
