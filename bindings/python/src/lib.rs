@@ -8,6 +8,7 @@
 #![deny(unsafe_code)]
 
 mod board;
+mod calling;
 mod convert;
 // A symlink, because the source package leaves out files that are outside the crate.
 #[allow(unsafe_code)]
