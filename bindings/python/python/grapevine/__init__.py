@@ -47,7 +47,7 @@ TYPE_CHECKING = False
 
 def _is_cli() -> bool:
     """Whether this process is `grapevine ...` or `python -m grapevine ...`."""
-    words = getattr(_sys, "argv", None) or [""]
+    words: list[str] = getattr(_sys, "argv", None) or [""]
     program = words[0]
     # Until Python has found the module, only the original arguments name it.
     if program == "-m" and len(original := getattr(_sys, "orig_argv", ())) > len(words):

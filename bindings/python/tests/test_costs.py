@@ -1,0 +1,108 @@
+"""What is idle or ordinary costs no threads, connections or imports."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import threading
+from typing import Any
+
+import pytest
+from conftest import LONG, PROGRAM, code_of, resources, until
+
+from grapevine import Call, Node, attach
+
+
+def test_idle_patterns_cost_no_threads_or_descriptors(node: Node) -> None:
+    async def awaited(call: Call) -> list[int]:
+        return [call.message["n"]]
+
+    def plain(call: Call) -> list[int]:
+        return [call.message["n"]]
+
+    threads, descriptors = resources()
+    for number in range(400):
+        node.serve({"n": number}, awaited if number % 2 else plain)
+    assert [node.act({"n": number}) for number in (0, 200, 399)] == [[0], [200], [399]]
+    assert resources()[0] < threads + 10 and resources()[1] < descriptors + 20
+
+
+def test_attached_offers_share_connections(agent: Any) -> None:
+    with attach(agent.control, LONG) as node:
+        threads, _ = resources()
+        offers = [node.offer({"n": number}) for number in range(400)]
+        assert resources()[0] < threads + 20
+        agent.crash()
+        agent.start()
+        until(lambda: sum(len(it.patterns) for it in node.services()) == len(offers))
+        pending = node.act_soon("n:399")
+        offers[399].next(LONG).answer(["last"])
+        assert pending.result(LONG) == ["last"]
+
+
+def test_hanging_handlers_block_no_other_pattern(node: Node) -> None:
+    everyone = threading.Barrier(41)
+    for number in range(20):
+        node.serve({"n": number}, lambda _: [everyone.wait(LONG)], threads=2)
+    pending = [node.act_soon({"n": number % 20}, timeout=LONG) for number in range(40)]
+    everyone.wait(LONG)
+    assert all(it.result(LONG) for it in pending)
+
+
+def test_closing_an_offer_leaves_the_others_alone(node: Node) -> None:
+    entered = threading.Event()
+    released = threading.Event()
+    node.serve("cmd:stay", lambda _: ["stay"])
+    closed = node.serve("cmd: go", lambda _: [entered.set(), released.wait(LONG)])
+    pending = node.act_soon("cmd:go")
+    assert entered.wait(LONG)
+    closed.close(0)
+    assert code_of(pending.result, LONG) == "connection_lost"
+    released.set()
+    assert code_of(node.act, "cmd:go") == "act_not_found"
+    assert node.act("cmd:stay") == ["stay"]
+    node.serve("cmd:go", lambda _: ["back"])
+    assert node.act("cmd:go") == ["back"]
+
+
+@pytest.mark.parametrize("ending", ["stop", "leave"])
+def test_patterns_of_a_worker_that_ends_are_absent(agent: Any, other: Node, ending: str) -> None:
+    other.serve("role:a", lambda _: ["general"])
+    with attach(agent.control, LONG) as node:
+        for number in range(3):
+            node.serve(f"role:a,n:{number}", lambda _: ["special"])
+        until(lambda: other.act("role:a,n:2") == ["special"])
+        getattr(node, ending)()
+    pending = [other.act_soon(f"role:a,n:{number}") for number in range(3)]
+    assert {code_of(it.result, LONG) for it in pending} <= {"act_not_found", "withdrawn"}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
+@pytest.mark.parametrize("is_local", [False, True])
+def test_calls_in_a_row_start_no_threads(other: Node, is_local: bool) -> None:
+    seen: set[str] = set()
+    with Node(seed=other.addr) as node:
+        provider = node if is_local else other
+        provider.serve("cmd:look", lambda _: seen.update(os.listdir("/proc/self/task")))
+        assert node.wait_for("cmd:look", LONG)
+        node.act("cmd:look")
+        before = len(seen)
+        for _ in range(200):
+            node.act("cmd:look")
+    assert len(seen) < before + 20
+
+
+@pytest.mark.parametrize("command", [[str(PROGRAM)], ["-m", "grapevine"]])
+def test_cli_imports_none_of_the_modules(command: list[str]) -> None:
+    if command[0] == "-m" and sys.version_info < (3, 10):
+        pytest.skip("Python doesn't say which module it is about to run")
+    words = [sys.executable, "-X", "importtime", *command, "version"]
+    imports = subprocess.run(words, capture_output=True, text=True, check=True).stderr
+    assert "grapevine._native" in imports and "grapevine._node" not in imports
+
+
+def test_application_may_be_called_grapevine(tmp_path: Any) -> None:
+    script = tmp_path / "grapevine"
+    script.write_text("from grapevine import *\nwith Node() as node: node['k'] = 1")
+    subprocess.run([sys.executable, script], check=True)
