@@ -16,7 +16,6 @@ from typing import Any, Callable
 
 import pytest
 from conftest import LONG, code_of
-
 from grapevine import Error, Node, _native, attach
 from grapevine._values import dumps, loads, writer
 
@@ -130,10 +129,10 @@ def generate(dice: random.Random, depth: int = 0) -> Any:
     return dice.choice([dict, dict, collections.OrderedDict, types.MappingProxyType])(pairs)
 
 
-def outcome(work: Callable[[], Any]) -> Any:
+def outcome(work: Callable[[Any], Any], value: Any) -> Any:
     """Compares as text, which tells 1 from 1.0 and True, and keeps the order of keys."""
     try:
-        return repr(work())
+        return repr(work(value))
     except Error as error:
         return error.code
     except TypeError:
@@ -150,8 +149,8 @@ def test_json_is_what_the_model_writes(encode: Any, is_call: bool) -> None:
     seen = set()
     for _ in range(ROUNDS):
         value = generate(dice)
-        expected = outcome(lambda: json.loads(dumps(model(value, encode, is_call))))
-        assert outcome(lambda: json.loads(write(value))) == expected, ascii(value)
+        expected = outcome(lambda it: json.loads(dumps(model(it, encode, is_call))), value)
+        assert outcome(lambda it: json.loads(write(it)), value) == expected, ascii(value)
         seen.add(expected)
     assert {TypeError, ValueError} < seen and len(seen) > ROUNDS / 10
 
@@ -175,8 +174,8 @@ def test_embedded_value_has_the_same_bytes_as_its_json(agent: Any, other: Node) 
     with attach(agent.control, LONG) as attached:
         for _ in range(ROUNDS // 2):
             value = generate(dice)
-            expected = outcome(lambda: through_json(value))
-            assert outcome(lambda: set_and_get(value)) == expected, ascii(value)
+            expected = outcome(through_json, value)
+            assert outcome(set_and_get, value) == expected, ascii(value)
             if expected not in (TypeError, ValueError, "encode") and len(repr(value)) < 100:
                 stored.append(value)
         values = [stored[:800], [0] * 20, dict.fromkeys(map(str, range(20)))]

@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 from conftest import LONG, PROGRAM, code_of, resources, until
-
 from grapevine import Call, Node, attach
 
 

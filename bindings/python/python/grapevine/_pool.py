@@ -1,7 +1,7 @@
 """The threads that run the handlers of `serve`, which all patterns of a process share.
 
-A thread only belongs to a pattern while it runs a handler. Before the last free thread does that, it
-starts another one, so a handler that hangs never blocks other patterns.
+A thread only belongs to a pattern while it runs a handler. Before the last free thread does that,
+it starts another one, so a handler that hangs never blocks other patterns.
 """
 
 from __future__ import annotations
