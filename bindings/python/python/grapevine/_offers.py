@@ -9,6 +9,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import json
+import re
 import threading
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Callable, NamedTuple
@@ -28,9 +29,9 @@ if TYPE_CHECKING:
 WAITING_CALL_BYTES = 256 << 20
 # How long a pattern stays offered after its last worker exits, so a replacement can take over.
 LINGER_MS = 5000
-# How many offers without a handler get a link to themselves. An application may withdraw those one
-# by one as it stops, and the agent only sees a stop if a whole connection is withdrawn.
+# How many offers may have a link to themselves.
 MAX_PRIVATE_LINKS = 16
+LONG_NUMBER = re.compile(r"\d{16}")
 NOT_RUN = "the application has withdrawn this pattern; the action was not run"
 MAY_HAVE_RUN = "the application serving this pattern has withdrawn it; the action may have run"
 
@@ -75,9 +76,9 @@ class Offers:
     def feeds(self) -> list[CallFeed]:
         return [feed for link in self.links.copy() for feed in link.feeds.copy().values()]
 
-    def place(self, feed: CallFeed, has_handler: bool) -> OfferLink:
+    def place(self, feed: CallFeed, prefers_own: bool) -> OfferLink:
         """Finds a link for an offer. The caller holds the lock."""
-        is_private = not has_handler and sum(it.is_private for it in self.links) < MAX_PRIVATE_LINKS
+        is_private = prefers_own and sum(it.is_private for it in self.links) < MAX_PRIVATE_LINKS
         for link in self.links:
             if not is_private and link.has_room_for(feed.pattern):
                 return link
@@ -109,6 +110,8 @@ class OfferLink(Link):
                 feed.recall(connection, numbers)
         elif event["event"] == "call":
             receiver = self.feeds.get(event["pattern"])
+            if not receiver and self.is_private:
+                receiver = next(iter(self.feeds.copy().values()), None)
             if not receiver or not receiver.receive(event, connection):
                 self.note(connection, _refusal(event["call"], "withdrawn", NOT_RUN, None, True))
 
@@ -119,7 +122,8 @@ class CallFeed(Queue):
         self._bell: _native.Bell | None = None
         super().__init__()
         # As in the agent's calls. The agent says what is wrong with an invalid one.
-        self.pattern = _native.canonical(pattern) or pattern
+        canonical = _native.canonical(pattern)
+        self.pattern = canonical or pattern
         self.request = fields("serve", pattern=pattern, worker=agent.worker)
         # Whether a new connection has to repeat the request.
         self.is_confirmed = is_deferred
@@ -130,8 +134,12 @@ class CallFeed(Queue):
         # The calls that have no answer yet, read or not.
         self._unanswered: set[Ticket] = set()
         self._failing_over: set[Ticket] = set()
+        # An application that reads its own calls withdraws its offers one by one as it stops, and
+        # the agent only sees a stop if a whole connection is withdrawn. And an agent of another
+        # version may spell a pattern differently, which doesn't matter if it is the only one.
+        prefers_own = not has_handler or not canonical or bool(LONG_NUMBER.search(canonical))
         with self._offers.lock:
-            self._link = self._offers.place(self, has_handler)
+            self._link = self._offers.place(self, prefers_own)
             self._link.feeds[self.pattern] = self
         try:
             self._begin()
