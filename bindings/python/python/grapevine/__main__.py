@@ -1,6 +1,7 @@
 """The entry point of the `grapevine` CLI."""
 
-import signal
+# The `signal` module only adds enums to this, which take longer to import than most commands run.
+import _signal as signal  # type: ignore[import-not-found]
 import sys
 
 from . import _native

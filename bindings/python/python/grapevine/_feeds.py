@@ -56,7 +56,11 @@ class Queue:
     def wait(self, timeout: float) -> None:
         with self._lock:
             if not self._items and not self._ended and not self._refusal:
-                self._arrived.wait(timeout)
+                self._readers += 1
+                try:
+                    self._arrived.wait(timeout)
+                finally:
+                    self._readers -= 1
 
     def take(self) -> Any:
         notice_fork()
@@ -105,14 +109,17 @@ class Queue:
         # The link's thread waits on the first for room, and readers on the second for items.
         self._changed = threading.Condition(self._lock)
         self._arrived = threading.Condition(self._lock)
+        self._readers = 0
 
     def _append(self, item: Any) -> None:
         """The caller holds the lock."""
         if not self._ended and not self._refusal:
             self._items.append(item)
             self._bytes += len(item.get(LINE, ""))
-            self._update_descriptor()
-            self._arrived.notify()
+            if self._sockets:
+                self._update_descriptor()
+            if self._readers:
+                self._arrived.notify()
 
     def _update_descriptor(self) -> None:
         if self._sockets and self._is_readable != bool(self._items or self._refusal):
@@ -265,7 +272,8 @@ class ChangeFeed(Feed):
             return
         # A shared key has no peer.
         place = event.get("peer"), event["key"]
-        self._known_bytes -= len(self._known.pop(place, ""))
+        if place in self._known:
+            self._known_bytes -= len(self._known.pop(place))
         if event["change"] != "removed":
             # As text, because the reader may modify the value.
             self._known[place] = event[LINE]
