@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -105,3 +106,15 @@ def test_application_may_be_called_grapevine(tmp_path: Any) -> None:
     script = tmp_path / "grapevine"
     script.write_text("from grapevine import *\nwith Node() as node: node['k'] = 1")
     subprocess.run([sys.executable, script], check=True)
+
+
+def test_deadline_holds_while_nobody_waits_for_the_call(agent: Any, other: Node) -> None:
+    with attach(agent.control, LONG) as node:
+        node.serve("cmd:work", lambda _: [])
+        assert other.wait_for("cmd:work", LONG) and other.act("cmd:work") == []
+        agent.process.send_signal(signal.SIGSTOP)
+        os.waitpid(agent.process.pid, os.WUNTRACED)
+        pending = other.act_soon("cmd:work", timeout=0.3)
+        until(lambda: other.stats()["service"]["call_errors"] == 1)
+        agent.process.send_signal(signal.SIGCONT)
+        assert code_of(pending.result, LONG) == "action_timeout"

@@ -255,8 +255,6 @@ class ChangeFeed(Feed):
 
     def _has_room(self) -> bool:
         """The entries themselves always fit, so that the initial state can be complete."""
-        if not self._progress:
-            return True
         if self._progress == "syncing" and time.monotonic() < self._awaited_until:
             return True  # `initial` is about to take everything
         extra_items = len(self._items) - len(self._known)
@@ -276,9 +274,14 @@ class ChangeFeed(Feed):
             self._known_bytes -= len(self._known.pop(place))
         if event["change"] != "removed":
             # As text, because the reader may modify the value.
-            self._known[place] = event[LINE]
-            self._known_bytes += len(event[LINE])
-        self._put(event)
+            line = event[LINE]
+            self._known[place] = line
+            self._known_bytes += len(line)
+        if self._progress:
+            return self._put(event)
+        # The first entries never wait for room.
+        with self._lock:
+            self._append(event)
 
     def _resume(self) -> Iterable[str]:
         return [*in_parts("known", map(_entry_in, self._known.values())), *super()._resume()]
