@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use grapevine_cluster::support::{BYTES_KEY, Item, Items, hide_keys, read_items};
-use grapevine_cluster::{Entry, Value};
+use grapevine_cluster::{Change, Entry, TopicMessage, Value};
 use grapevine_service::ActError;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
@@ -22,6 +22,7 @@ pub(crate) type Result<T> = std::result::Result<T, Problem>;
 pub(crate) struct Imports {
     error: Py<PyAny>,
     entry: Py<PyAny>,
+    message: Py<PyAny>,
     new_tuple: Py<PyAny>,
     /// The C function behind `json.loads`, without and with a hook for bytes.
     scan: Py<PyAny>,
@@ -39,6 +40,7 @@ impl Imports {
             Ok(Imports {
                 error: types.getattr("Error")?.unbind(),
                 entry: types.getattr("Entry")?.unbind(),
+                message: types.getattr("Message")?.unbind(),
                 new_tuple: py.get_type::<PyTuple>().getattr("__new__")?.unbind(),
                 scan: decoder.call0()?.getattr("scan_once")?.unbind(),
                 scan_with_bytes: decoder.call((), Some(&hook))?.getattr("scan_once")?.unbind(),
@@ -243,4 +245,22 @@ pub(crate) fn entry(py: Python<'_>, entry: &Entry) -> PyResult<Py<PyAny>> {
     let ttl = entry.ttl.map(|ttl| ttl.as_secs_f64());
     let fields = (peer, &*entry.key, value(py, &entry.value)?, entry.version, ttl, name);
     imports.new_tuple.call1(py, (&imports.entry, fields))
+}
+
+/// Creates what a `grapevine.Watch` yields.
+pub(crate) fn change(py: Python<'_>, change: &Change) -> PyResult<Py<PyAny>> {
+    let kind = match change {
+        Change::Added(_) => intern!(py, "added"),
+        Change::Updated(_) => intern!(py, "updated"),
+        Change::Removed(_) => intern!(py, "removed"),
+    };
+    (kind, entry(py, change.entry())?).into_py_any(py)
+}
+
+/// Creates a `grapevine.Message`.
+pub(crate) fn message(py: Python<'_>, message: &TopicMessage) -> PyResult<Py<PyAny>> {
+    let imports = Imports::get(py)?;
+    let peer = message.peer.to_string();
+    let fields = (&*message.topic, peer, message.name.to_string(), value(py, &message.value)?);
+    imports.new_tuple.call1(py, (&imports.message, fields))
 }

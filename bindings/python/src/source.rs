@@ -11,7 +11,7 @@ use grapevine_service::{Failure, Inbox, json};
 use pyo3::prelude::*;
 
 use crate::board::Bell;
-use crate::convert::{Problem, Result, plain, plain_with_value};
+use crate::convert::{Problem, Result, change, message, plain, plain_with_value};
 use crate::owned::Owned;
 use crate::task::Descriptor;
 
@@ -76,15 +76,14 @@ impl Source {
             Kind::Events(source) => {
                 source.recv_timeout(now).map(|it| plain_with_value(py, it, value_of_event))
             }
-            Kind::Changes(source) => source
-                .recv_timeout(now)
-                .map(|it| plain_with_value(py, it, |it| Some(&mut entry_of(it).value))),
+            Kind::Changes(source) => source.recv_timeout(now).map(|it| change(py, &it)),
             Kind::SharedChanges(source) => source
                 .recv_timeout(now)
                 .map(|it| plain_with_value(py, it, |it| Some(&mut entry_of(it).value))),
-            Kind::Messages(source) => {
-                source.recv_timeout(now).map(|it| plain_with_value(py, it, value_of_delivery))
-            }
+            Kind::Messages(source) => source.recv_timeout(now).map(|it| match &it {
+                Delivery::Message(it) => message(py, it),
+                missed => plain(py, missed),
+            }),
             Kind::Calls(inbox) => next_call(py, inbox).map(Ok),
             Kind::Log(source) => source
                 .recv_timeout(now)
@@ -158,13 +157,6 @@ fn entry_of<T>(change: &mut Change<T>) -> &mut T {
 fn value_of_event(event: &mut Event) -> Option<&mut Value> {
     match event {
         Event::Update { value, .. } | Event::Expire { value, .. } => Some(value),
-        _ => None,
-    }
-}
-
-fn value_of_delivery(delivery: &mut Delivery) -> Option<&mut Value> {
-    match delivery {
-        Delivery::Message(message) => Some(&mut message.value),
         _ => None,
     }
 }
