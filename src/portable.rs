@@ -3,7 +3,8 @@
 use std::any::type_name;
 use std::fmt::Display;
 
-use base64ct::{Base64, Encoding};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde::de::MapAccess;
 use serde::ser::{self, Error, Serialize, Serializer};
 
@@ -35,7 +36,7 @@ const UNKNOWN_TYPE: &str = "it contains a type that other languages can't read; 
 
 /// Returns the bytes that an object with only this key and this string stands for, if any.
 pub(crate) fn tagged_bytes(key: &str, text: &str) -> Option<Vec<u8>> {
-    if key == BYTES_KEY { Base64::decode_vec(text).ok() } else { None }
+    if key == BYTES_KEY { STANDARD.decode(text).ok() } else { None }
 }
 
 /// Whether a map from `A` with only this key stands for a number. It is data if it comes straight

@@ -2,7 +2,8 @@
 
 use std::cell::Cell;
 
-use base64ct::{Base64, Encoding};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde::ser::{SerializeMap, SerializeSeq};
 use serde::{Serialize, Serializer};
 
@@ -55,9 +56,7 @@ impl Serialize for Part<'_> {
             Item::Double(value) => serializer.serialize_f64(value),
             Item::Text(text) => serializer.serialize_str(text),
             Item::Bytes(bytes) if self.is_messagepack => serializer.serialize_bytes(bytes),
-            Item::Bytes(bytes) => {
-                serializer.collect_map([(BYTES_KEY, Base64::encode_string(bytes))])
-            }
+            Item::Bytes(bytes) => serializer.collect_map([(BYTES_KEY, STANDARD.encode(bytes))]),
             Item::List(len) => {
                 let mut list = serializer.serialize_seq(Some(len as usize))?;
                 for _ in 0..len {

@@ -3,7 +3,8 @@
 //! Values stay in MessagePack, because JSON can't represent all of them, and can be six times as
 //! large.
 
-use base64ct::{Base64, Encoding};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use grapevine_cluster::{SharedEntry, Value};
 use grapevine_embed::{unix_milliseconds, whole_milliseconds};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -53,13 +54,14 @@ impl Encoded {
 
 impl Serialize for Encoded {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&Base64::encode_string(self.0.as_msgpack()))
+        serializer.serialize_str(&STANDARD.encode(self.0.as_msgpack()))
     }
 }
 
 impl<'de> Deserialize<'de> for Encoded {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Encoded, D::Error> {
-        let bytes = Base64::decode_vec(&String::deserialize(deserializer)?)
+        let bytes = STANDARD
+            .decode(String::deserialize(deserializer)?)
             .map_err(|_| de::Error::custom("`msgpack` is not valid Base64"))?;
         Ok(Encoded(Value::from_msgpack(bytes)))
     }
