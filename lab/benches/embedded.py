@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
 """Compares Grapevine with Zenoh, each embedded in five Python processes, for BENCHMARKS.md.
 
-    lab/benches/embedded.py
+    lab/benches/embedded.py traffic     # about five minutes
+    lab/benches/embedded.py failures    # about ten
 
-It needs an otherwise idle Linux machine and the packages grapevine-cluster and eclipse-zenoh, and
-takes about fifteen minutes. The members run in a new network namespace.
+It needs an otherwise idle Linux machine and the packages grapevine-cluster and eclipse-zenoh. The
+members run in a new network namespace.
 """
 
 import json
@@ -204,13 +205,13 @@ class Remote:
 def main():
     if sys.argv[1:2] == ["--member"]:
         return answer_requests(Member(sys.argv[2], int(sys.argv[3])))
-    if len(sys.argv) != 1:
+    if sys.argv[1:] not in (["traffic"], ["failures"]):
         sys.exit(__doc__)
     if "IN_NAMESPACE" not in os.environ:
         os.environ["IN_NAMESPACE"] = "1"
         os.execvp("unshare", ["unshare", "--map-root-user", "--net", sys.executable, *sys.argv])
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    columns = {name: measure(name) for name in SYSTEMS}
+    columns = {name: measure(name, sys.argv[1]) for name in SYSTEMS}
     print(f"| | {' | '.join(columns)} |")
     print("|---|" + "--:|" * len(columns))
     for row in columns["Grapevine"]:
@@ -223,7 +224,7 @@ def answer_requests(member):
         print(json.dumps(getattr(member, method)(*arguments)), flush=True)
 
 
-def measure(name):
+def measure(name, part):
     members = []
     try:
         for index in range(MEMBERS):
@@ -233,8 +234,9 @@ def measure(name):
         members[SUBSCRIBER].ask("subscribe_and_serve")
         members[PUBLISHER].ask("follow_members")
         time.sleep(SETTLING_SECONDS)
-        rows = [*idle_cost(members), *messages(members), *calls(members), *failures(name, members)]
-        return dict(rows)
+        if part == "failures":
+            return dict(failures(name, members))
+        return dict([*idle_cost(members), *messages(members), *calls(members)])
     finally:
         for member in members:
             member.kill()
@@ -269,6 +271,7 @@ def calls(members):
 
 
 def failures(name, members):
+    time.sleep(VICTIM_SECONDS)
     frozen = time_to_notice(members, signal.SIGSTOP)
     yield "A frozen process is noticed after (ms)", number(frozen * 1e3)
     times = []
