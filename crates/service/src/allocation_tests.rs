@@ -4,7 +4,9 @@ use allocation_counter::measure;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use crate::{IntoMessage, Service, json, message};
+use crate::handle::Service;
+use crate::json;
+use crate::message::{IntoMessage, message};
 
 const ITEMS: usize = 20_000;
 /// A few buffers double in size as they fill.
