@@ -130,7 +130,9 @@ impl From<Problem> for PyErr {
 /// Parses JSON that is known to be well-formed.
 pub(crate) fn loads(py: Python<'_>, json: &str) -> PyResult<Py<PyAny>> {
     let imports = Imports::get(py)?;
-    let scan = if json.contains(BYTES_KEY) { &imports.scan_with_bytes } else { &imports.scan };
+    // An escape can hide the key.
+    let may_have_bytes = json.contains(BYTES_KEY) || json.contains("\\u00");
+    let scan = if may_have_bytes { &imports.scan_with_bytes } else { &imports.scan };
     Ok(scan.bind(py).call1((json, 0))?.get_item(0)?.unbind())
 }
 

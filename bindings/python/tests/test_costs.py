@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from conftest import LONG, PROGRAM, code_of, resources, until
-from grapevine import Call, Node, attach
+from grapevine import Call, Error, Node, attach
 
 
 def test_idle_patterns_cost_no_threads_or_descriptors(node: Node) -> None:
@@ -48,6 +48,55 @@ def test_hanging_handlers_block_no_other_pattern(node: Node) -> None:
     pending = [node.act_soon({"n": number % 20}, timeout=LONG) for number in range(40)]
     everyone.wait(LONG)
     assert all(it.result(LONG) for it in pending)
+
+
+def test_hanging_handlers_block_no_other_pattern_if_gevent_comes_late() -> None:
+    script = f"""
+import grapevine
+from gevent import monkey
+monkey.patch_all()
+import threading
+everyone = threading.Barrier(7)
+with grapevine.Node() as node:
+    for number in range(3):
+        node.serve({{"n": number}}, lambda _: [everyone.wait({LONG})])
+    pending = [node.act_soon({{"n": number % 3}}, timeout={LONG}) for number in range(6)]
+    everyone.wait({LONG})
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)
+
+
+def test_handler_with_one_thread_keeps_it(node: Node) -> None:
+    node.serve("cmd:other", lambda _: node.act("cmd:which"))
+    node.serve("cmd:which", lambda _: [threading.get_ident()], threads=1)
+    assert len({node.act(pattern)[0] for pattern in ["cmd:which", "cmd:other"] * 25}) == 1
+
+
+def test_offers_that_share_a_connection_drain_like_a_worker(agent: Any) -> None:
+    entered = threading.Event()
+    withdrawn = threading.Event()
+    with attach(agent.control, LONG) as node, attach(agent.control, LONG) as caller:
+
+        def outer(_: Call) -> Any:
+            entered.set()
+            withdrawn.wait(LONG)
+            return node.act("cmd:inner")
+
+        offers = [node.serve("cmd:outer", outer), node.serve("cmd:inner", lambda _: ["inner"])]
+        pending = caller.act_soon("cmd:outer", timeout=LONG)
+        assert entered.wait(LONG)
+        assert [offer.withdraw() for offer in offers] == [1, 0]
+        withdrawn.set()
+        assert pending.result(LONG) == ["inner"]
+
+
+def test_large_details_do_not_replace_the_error(agent: Any) -> None:
+    def refuse(_: Call) -> None:
+        raise Error("invalid", "too many rows", [{"row": 1, "column": 2}] * 50_000)
+
+    with attach(agent.control, LONG) as node:
+        node.serve("cmd:check", refuse)
+        assert code_of(node.act, "cmd:check") == "invalid"
 
 
 def test_closing_an_offer_leaves_the_others_alone(node: Node) -> None:

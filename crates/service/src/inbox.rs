@@ -202,6 +202,13 @@ impl Inbox {
         self.leave_groups(pattern, linger, keep, &absence);
     }
 
+    /// Stops one of a worker's patterns, as [`Inbox::withdraw`] does for all of them. Not public API.
+    #[doc(hidden)]
+    pub fn stop_pattern(&self, pattern: &Pattern, linger: Duration) {
+        let absence = self.service.runtime().absence_after_stop();
+        self.leave_groups(Some(pattern), linger.min(MAX_LINGER), Keep::OwnCalls, &absence);
+    }
+
     fn withdrawal(&self, linger: Duration) -> Absence {
         let absence = Absence::after_withdrawal(Arc::downgrade(&self.queue), linger, sync::now());
         self.service.runtime().unless_stopping(absence)

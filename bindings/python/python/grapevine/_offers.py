@@ -94,6 +94,8 @@ class OfferLink(Link):
         # The offer that has withdrawn the whole connection, and that waits on behalf of the others.
         self.stopped_by: CallFeed | None = None
         self.is_stop_confirmed = False
+        # The connection, if its agent has refused to stop a single pattern.
+        self.lacks_stop: Connection | None = None
         super().__init__(agent.locate, agent.timeout, self._resume, self._dispatch)
 
     def has_room_for(self, pattern: str) -> bool:
@@ -135,8 +137,8 @@ class CallFeed(Queue):
         self._unanswered: set[Ticket] = set()
         self._failing_over: set[Ticket] = set()
         # An application that reads its own calls withdraws its offers one by one as it stops, and
-        # the agent only sees a stop if a whole connection is withdrawn. And an agent of another
-        # version may spell a pattern differently, which doesn't matter if it is the only one.
+        # some agents can only stop a whole connection. An agent of another version may also spell
+        # a pattern differently, which doesn't matter if it is the only one.
         prefers_own = not has_handler or not canonical or bool(LONG_NUMBER.search(canonical))
         with self._offers.lock:
             self._link = self._offers.place(self, prefers_own)
@@ -164,16 +166,22 @@ class CallFeed(Queue):
             is_whole = self._withdraw_here()
         if is_whole and self._link.stopped_by is not self:
             return None
-        if not self._link.connection or self._agent.is_down():
+        connection = self._link.connection
+        if not connection or self._agent.is_down():
             return None
         pattern = None if is_whole else self.pattern
-        text = fields("withdraw", pattern=pattern, linger_ms=LINGER_MS, timeout_ms=timeout)
+        stop = None if is_whole or connection is self._link.lacks_stop else True
+        text = fields(
+            "withdraw", pattern=pattern, stop=stop, linger_ms=LINGER_MS, timeout_ms=timeout
+        )
         wait = timeout / 1000 + REPLY_TIME
         request = OfferRequest(text, wait, self._confirm_withdrawal, None if is_whole else self)
         request.is_repeatable = False
         request.is_cancelable = False
         # A shutdown begins with such a request, so it notices a frozen agent.
         request.is_prompt = timeout == 0
+        if stop:
+            request.listen(lambda: self._withdraw_if_refused(request, connection))
         return self._link.submit(request)
 
     def retire(self, pattern: str) -> None:
@@ -274,11 +282,23 @@ class CallFeed(Queue):
             if not link.feeds:
                 self._offers.links.remove(link)
                 link.close()
-            elif not link.stopped_by and not self._is_withdrawal_confirmed and link.connection:
-                linger = LINGER_MS if self.is_withdrawn else 0
-                text = fields("withdraw", pattern=self.pattern, linger_ms=linger)
-                # No request has this ID, so the reply is ignored.
-                link.note(link.connection, f'"id":0,{text}')
+            elif not link.stopped_by and link.connection:
+                should_linger = self.is_withdrawn and not self._is_withdrawal_confirmed
+                self._give_up_pattern(link.connection, LINGER_MS if should_linger else 0)
+
+    def _withdraw_if_refused(self, request: Reply, connection: Connection) -> None:
+        """An agent that can't stop a single pattern can still withdraw it."""
+        try:
+            request.take()
+        except Error as error:
+            if error.code == "bad_request" and not self._ended:
+                self._link.lacks_stop = connection
+                self._give_up_pattern(connection, LINGER_MS)
+
+    def _give_up_pattern(self, connection: Connection, linger: int) -> None:
+        text = fields("withdraw", pattern=self.pattern, linger_ms=linger)
+        # No request has this ID, so the reply is ignored.
+        self._link.note(connection, f'"id":0,{text}')
 
     def _close_queue(self, code: str) -> None:
         super()._close_queue(code)

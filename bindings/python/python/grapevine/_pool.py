@@ -1,7 +1,9 @@
 """The threads that run the handlers of `serve`, which all patterns of a process share.
 
 A thread only belongs to a pattern while it runs a handler. Before the last free thread does that,
-it starts another one, so a handler that hangs never blocks other patterns.
+it starts another one, so a handler that hangs never blocks other patterns. A handler that
+has asked for a single thread gets a pool of its own, because it may hold objects, such as a SQLite
+connection, that only work on the thread that made them.
 """
 
 from __future__ import annotations
@@ -46,8 +48,9 @@ class Server(Protocol):
 class Pool:
     """Its threads end with its last server."""
 
-    def __init__(self, lock: threading.RLock) -> None:
+    def __init__(self, lock: threading.RLock, can_grow: bool = True) -> None:
         self.is_closed = False
+        self._can_grow = can_grow
         self._lock = lock
         self._board = _native.Board()
         self._numbers = itertools.count()
@@ -77,8 +80,13 @@ class Pool:
 
     def _start_thread(self) -> None:
         """The caller holds the lock."""
-        start_thread(self._work, self._board.seat())
+        # Under gevent, the new thread can take a call before `start_thread` returns.
         self._free += 1
+        try:
+            start_thread(self._work, self._board.seat())
+        except BaseException:
+            self._free -= 1
+            raise
 
     def _work(self, seat: _native.Seat) -> None:
         # Under gevent this goes on in a forked child, where the seat fails.
@@ -114,7 +122,7 @@ class Pool:
                 return False
             self._running[number] += 1
             self._free -= 1
-            if not self._free:
+            if not self._free and self._can_grow:
                 self._add_spare()
         try:
             server.answer(call)
@@ -153,6 +161,10 @@ class Pools:
             if not self._pool or self._pool.is_closed:
                 self._pool = Pool(self._lock)
             self._pool.add(server)
+
+    def add_alone(self, server: Server) -> None:
+        """Gives a server one thread for all of its calls."""
+        Pool(threading.RLock(), can_grow=False).add(server)
 
     def prepare_for_exit(self) -> None:
         """Starts the threads that the last calls may need."""

@@ -44,6 +44,9 @@ fn written_pattern<'de, D: serde::Deserializer<'de>>(reader: D) -> Result<Patter
 #[serde(deny_unknown_fields)]
 pub struct Withdraw {
     pattern: Option<Pattern>,
+    /// Whether the pattern is withdrawn as if its connection were stopping.
+    #[serde(default)]
+    stop: bool,
     #[serde(default)]
     linger_ms: u64,
     timeout_ms: Option<u64>,
@@ -185,13 +188,20 @@ impl Offers {
 
     /// Stops sending calls to the client. It can still answer the calls it has received, and if it
     /// withdraws all of its patterns, it can still call them itself.
-    pub fn withdraw(&mut self, Withdraw { pattern, linger_ms, timeout_ms }: Withdraw) -> Outcome {
+    pub fn withdraw(&mut self, withdraw: Withdraw) -> Outcome {
+        let Withdraw { pattern, stop, linger_ms, timeout_ms } = withdraw;
         let Some(inbox) = self.inbox.clone() else {
-            let new = || self.agent.service.worker_inbox(1, self.worker);
-            self.stand_in.get_or_insert_with(new).withdraw(pattern.as_ref(), Duration::ZERO);
+            if !stop {
+                let new = || self.agent.service.worker_inbox(1, self.worker);
+                self.stand_in.get_or_insert_with(new).withdraw(pattern.as_ref(), Duration::ZERO);
+            }
             return Outcome::Reply(Reply::Withdrawn { waiting: 0 });
         };
-        inbox.withdraw(pattern.as_ref(), Duration::from_millis(linger_ms));
+        let linger = Duration::from_millis(linger_ms);
+        match &pattern {
+            Some(pattern) if stop => inbox.stop_pattern(pattern, linger),
+            pattern => inbox.withdraw(pattern.as_ref(), linger),
+        }
         let wait = move |timeout| inbox.wait_until_answered(pattern.as_ref(), timeout);
         let timeout = Duration::from_millis(timeout_ms.unwrap_or(0)).min(MAX_WAIT);
         let waiting = wait(Duration::ZERO);

@@ -25,11 +25,12 @@ pub fn item_bytes(fields: &Fields<'_>) -> Option<usize> {
     (items <= MAX_ITEMS).then(|| items * ITEM_BYTES)
 }
 
-/// How many levels of a field become collections. Values, call data and results stay text.
+/// How many levels of a field become collections. Values, call data and results stay text, and
+/// an error's details have a budget of their own.
 fn parsed_levels(field: &str) -> usize {
     match field {
         "value" | "message" | "data" | "custom" | "result" | "request" => 0,
-        "set" | "entries" | "secret_keys" => 1,
+        "error" | "set" | "entries" | "secret_keys" => 1,
         "filter" => 2,
         _ => usize::MAX,
     }
