@@ -553,8 +553,8 @@ int gv_tell_all(gv_node *node, const char *pattern, const char *data, const char
 
 /*
  * Returns a descriptor that becomes readable when the call completes. From then on, the handle
- * uses two descriptors, whereas it otherwise has none outside gv_result. If the process has none
- * left, this fails with "resources", but the call continues.
+ * uses up to two descriptors, whereas it otherwise has none outside gv_result. If the process has
+ * none left, this fails with "resources", but the call continues.
  */
 gv_fd gv_pending_fd(const gv_pending *pending);
 
