@@ -149,7 +149,7 @@ pub enum Error {
     /// The map is unchanged.
     #[error(
         "the encoded value is {len} bytes long (the limit is {limit}); split it, or raise \
-         `limits.value_bytes` on every node"
+         `limits.value_bytes` on every node (for a shared key, only on its writer)"
     )]
     #[non_exhaustive]
     ValueTooLarge {
@@ -175,10 +175,12 @@ pub enum Error {
     /// The shared keys would take more than a quarter of
     /// [`Limits::keys`](crate::config::Limits::keys),
     /// [`Limits::map_bytes`](crate::config::Limits::map_bytes) or
-    /// [`Limits::total_bytes`](crate::config::Limits::total_bytes). Nothing has changed.
+    /// [`Limits::total_bytes`](crate::config::Limits::total_bytes), or a new key has a TTL and they
+    /// take nine tenths of that. Nothing has changed.
     #[error(
-        "there is no room for more shared keys ({keys} keys, {bytes} bytes); delete some, or raise \
-         `limits.keys`, `limits.map_bytes` or `limits.total_bytes` on every node"
+        "there is no room for more shared keys ({keys} keys, {bytes} bytes; the last tenth is \
+         only for keys without a TTL); delete some, or raise `limits.keys`, `limits.map_bytes` or \
+         `limits.total_bytes` on every node"
     )]
     #[strum(serialize = "map_full")]
     #[non_exhaustive]
@@ -187,6 +189,29 @@ pub enum Error {
         keys: usize,
         /// Their size in bytes, counted as for the limit.
         bytes: usize,
+    },
+    /// The condition of a [write to a shared key](crate::SharedEdit) doesn't hold. Nothing has
+    /// changed.
+    #[error(
+        "nothing was written, because the shared key {key:?} {}; read it again, and retry if your \
+         change still applies",
+        .version.as_ref().map_or("doesn't exist".to_owned(), |it| format!("is at version {it}"))
+    )]
+    #[non_exhaustive]
+    Conflict {
+        /// The key.
+        key: String,
+        /// Its current version, or `None` if it doesn't exist.
+        version: Option<String>,
+    },
+    /// The [note](crate::SharedEdit::note) of a write is too long. Nothing has changed.
+    #[error("the note is {len} bytes long (the limit is {limit}); shorten it")]
+    #[non_exhaustive]
+    NoteTooLong {
+        /// The length of the note in bytes.
+        len: usize,
+        /// The limit in bytes.
+        limit: usize,
     },
     /// No other member copied a shared key in time. The write has taken effect on this node and
     /// will still spread, but it may be lost if the node crashes first.

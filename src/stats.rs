@@ -257,6 +257,8 @@ pub struct Stats {
     pub save_failing: bool,
     /// The number of events that slow subscribers lost.
     pub events_missed: u64,
+    /// The number of this node's writes to shared keys that have provably lost to a concurrent one.
+    pub shared_writes_lost: u64,
     /// The number of messages that this node has published to topics.
     pub messages_published: u64,
     /// The number of messages on all topics, including this node's, since it first used a topic.

@@ -34,6 +34,9 @@ pub use crate::node::KeyFileWatch;
 // Leaving.
 pub use crate::node::leaving::{DRAIN_TIME, Drain, log_lost_writes};
 pub use crate::node::plaintext::Listener;
+// The history of shared keys.
+pub use crate::protocol::state::MAX_NOTE_BYTES;
+pub use crate::shared::{KeyHistory, PastChange, PastKind};
 // Seeds that are this host.
 pub use crate::runtime::host_addresses::is_address_of_host;
 // Durations in JSON.

@@ -109,6 +109,7 @@ fn write(node: &Node) -> String {
         ("failures", "Times a peer was reported as failed.", stats.failures),
         ("restarts", "Times a peer restarted.", stats.restarts),
         ("name_conflicts", "Minutes in which a peer used this node's name.", stats.name_conflicts),
+        ("lost_shared_writes", "Writes that lost to a concurrent one.", stats.shared_writes_lost),
         ("published_messages", "Messages published to topics.", stats.messages_published),
         ("received_messages", "Messages received on all topics.", stats.messages_received),
         ("message_losses", "Times that messages may have been lost.", stats.message_losses),

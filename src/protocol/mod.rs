@@ -31,4 +31,4 @@ pub use context::output::{LogLine, Output};
 pub use core::Core;
 pub(crate) use join::JoinId;
 pub(crate) use phase::Phase;
-pub use replication::shared::SharedChange;
+pub use replication::shared::{SharedChange, WriteTerms};

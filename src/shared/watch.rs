@@ -9,16 +9,17 @@ use crate::node::Change;
 use crate::node::backend::Backend;
 use crate::node::watch::{View, pop_change};
 use crate::protocol::layer::{Layer, Maps, News};
-use crate::protocol::state::{Members, SharedRecord, SortedMap};
+use crate::protocol::state::{Members, SharedRecord, SortedMap, Stored};
 use crate::runtime::subscription::{Subscribers, Subscription};
-use crate::shared::SharedEntry;
+use crate::shared::conflicts::report_if_lost;
+use crate::shared::entry::{Removal, SharedEntry};
 use crate::sync::Mutex;
 use crate::value::Key;
 
 /// Goes before the key in an event, so that no shared key is hidden for looking like a reserved one.
 const PREFIX: &str = "/";
 
-/// The layer that tells the watches which keys to look at again.
+/// The layer that tells the watches which keys to look at again, and looks out for lost writes.
 #[derive(Debug)]
 pub(super) struct Watches {
     subscribers: Arc<Mutex<Subscribers>>,
@@ -43,6 +44,9 @@ impl Watches {
 
 impl Layer for Watches {
     fn update(&mut self, maps: &mut Maps<'_>, news: &News) {
+        for stored in &news.shared {
+            report_if_lost(maps, stored);
+        }
         if !self.is_table_readable {
             self.is_table_readable = maps.is_table_readable();
             if self.is_table_readable {
@@ -52,7 +56,7 @@ impl Layer for Watches {
             return;
         }
         let peer = maps.members().me();
-        for key in &news.shared {
+        for Stored { key, .. } in &news.shared {
             // Only the event's key matters.
             let key = format!("{PREFIX}{key}").into();
             let event = Event::Delete { peer, name: peer.into(), generation: 0, key, version: 0 };
@@ -94,11 +98,12 @@ pub(super) struct SharedView {
 struct Found {
     record: SharedRecord,
     at: Instant,
+    removal: Option<Removal>,
 }
 
 impl Found {
     fn new(now: Instant, record: &SharedRecord) -> Option<Found> {
-        record.value(now).map(|_| Found { record: record.clone(), at: now })
+        record.value(now).map(|_| Found { record: record.clone(), at: now, removal: None })
     }
 
     fn differs_from(&self, old: &Found, updates: Updates) -> bool {
@@ -116,9 +121,13 @@ impl SharedView {
     }
 
     /// Queues the change from what was reported for a key to its current value, if they differ.
-    fn compare(&mut self, key: Key, current: Option<Found>) {
-        let Some(new) = current else {
-            return self.changes.extend(self.reported.remove(&key).map(Change::Removed));
+    fn compare(&mut self, now: Instant, key: Key, current: Option<&SharedRecord>) {
+        let Some(new) = current.and_then(|record| Found::new(now, record)) else {
+            if let Some((key, mut last)) = self.reported.remove(&key) {
+                last.removal = Removal::of(now, &last.record, current);
+                self.changes.push_back(Change::Removed((key, last)));
+            }
+            return;
         };
         let found = (key.clone(), new.clone());
         match self.reported.get(&key) {
@@ -142,23 +151,27 @@ impl View<SharedEntry> for SharedView {
         let is_gone = |key: &&Key| rows.get(*key).and_then(|row| row.record.value(now)).is_none();
         let gone: Vec<Key> = self.reported.keys().filter(is_gone).cloned().collect();
         for key in gone {
-            self.compare(key, None);
+            let current = rows.get(&key).map(|row| &row.record);
+            self.compare(now, key, current);
         }
         let prefix = self.prefix.clone();
         for (key, row) in rows.iter_from(&*prefix).take_while(|(key, _)| key.starts_with(&prefix)) {
-            self.compare(key.clone(), Found::new(now, &row.record));
+            self.compare(now, key.clone(), Some(&row.record));
         }
     }
 
     fn refresh(&mut self, event: &Event) {
         let key = event.key().and_then(|key| key.strip_prefix(PREFIX));
         let (Some(key), Some(backend)) = (key, self.node.upgrade()) else { return };
-        let current = backend.read(|core, now| Found::new(now, core.table().get(key)?));
-        self.compare(key.into(), current);
+        let (current, now) = backend.read(|core, now| (core.table().get(key).cloned(), now));
+        self.compare(now, key.into(), current.as_ref());
     }
 
     fn next_change(&mut self) -> Option<Change<SharedEntry>> {
-        let entry = |(key, found): (Key, Found)| SharedEntry::new(found.at, key, &found.record);
+        let entry = |(key, found): (Key, Found)| {
+            let entry = SharedEntry::new(found.at, key, &found.record)?;
+            Some(SharedEntry { removal: found.removal, ..entry })
+        };
         match pop_change(&mut self.changes)? {
             Change::Added(found) => entry(found).map(Change::Added),
             Change::Updated(found) => entry(found).map(Change::Updated),

@@ -4,7 +4,6 @@ pub(super) mod leave_progress;
 pub(crate) mod departures;
 pub(super) mod output;
 pub(super) mod incidents;
-mod outages;
 pub(crate) mod symptoms;
 
 use std::collections::VecDeque;
@@ -23,14 +22,13 @@ use crate::protocol::congestion::{Delays, PathState, PathStates, RttEstimator};
 use crate::protocol::context::departures::Departures;
 use crate::protocol::context::incidents::Incidents;
 use crate::protocol::context::leave_progress::LeaveProgress;
-use crate::protocol::context::outages::Outages;
 use crate::protocol::context::output::Output;
 use crate::protocol::context::symptoms::Symptoms;
 use crate::protocol::logging::{DebugLimits, debug, is_on, log_at};
 use crate::protocol::path::{Path, ReplyBudget, Sender, Tokens};
 use crate::protocol::phase::Phase;
 use crate::protocol::readiness::Readiness;
-use crate::protocol::state::{KeyCache, Members, Progress, Record, Table};
+use crate::protocol::state::{KeyCache, Members, Progress, Record, SharedRecord, Stored, Table};
 use crate::protocol::wire::{
     FIELD_BYTES, Header, Message, NO_KEY, Ping, Probe, RecordsMessage, Report, SAFE_DATAGRAM, Seal,
     generation_hash, put_record, room_for_record,
@@ -142,13 +140,12 @@ pub(crate) struct Context {
     pub(crate) out: Output,
     pub(crate) debug_limits: DebugLimits,
     pub(crate) symptoms: Symptoms,
-    pub(crate) outages: Outages,
     /// The last datagram from a member that was refused because of its encryption.
     pub(crate) last_key_mismatch: Option<(AwakeInstant, Refusal)>,
     /// Reserved keys that have changed since the layers last ran. `None` if there are no layers.
     pub(crate) reserved_changes: Option<Vec<(PeerAddr, Key)>>,
     /// Shared keys that have changed since the layers last ran.
-    pub(crate) shared_changes: Vec<Key>,
+    pub(crate) shared_changes: Vec<Stored>,
     notices: VecDeque<Notice>,
     last_request: u32,
     refusal_logs: [Limiter; Refusal::ALL.len()],
@@ -185,7 +182,6 @@ impl Context {
             out: Output::new(),
             debug_limits: DebugLimits::default(),
             symptoms: Symptoms::default(),
-            outages: Outages::default(),
             last_key_mismatch: None,
             reserved_changes: None,
             shared_changes: Vec::new(),
@@ -239,11 +235,13 @@ impl Context {
     }
 
     /// Tells the layers and the waiting callers that a shared key has changed.
-    pub(crate) fn note_shared_change(&mut self, key: &Key) {
+    /// Call this before the record is stored.
+    pub(crate) fn note_shared_change(&mut self, key: &Key, record: &SharedRecord) {
         self.out.has_progress = true;
         let has_layers = self.reserved_changes.is_some();
         if has_layers {
-            self.shared_changes.push(key.clone());
+            let replaced = self.table.get(key).cloned();
+            self.shared_changes.push(Stored { key: key.clone(), replaced, record: record.clone() });
         }
     }
 

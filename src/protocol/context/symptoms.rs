@@ -38,6 +38,7 @@ pub(crate) enum Symptom {
     MessageOverflow,
     Unconfirmed,
     BrieflyUnconfirmed,
+    LostWrite,
     ClockAhead,
     SlowSave,
     NotJoined,

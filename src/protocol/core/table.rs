@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::instant::Instant;
 use crate::protocol::context::output::Output;
 use crate::protocol::core::Core;
-use crate::protocol::replication::shared::{self, SharedChange};
+use crate::protocol::replication::shared::{self, SharedChange, WriteTerms};
 use crate::protocol::state::Table;
 
 impl Core {
@@ -21,23 +21,20 @@ impl Core {
     /// Writes changes to distinct shared keys, either all or none. Returns the table's number of
     /// changes afterward.
     ///
-    /// `system_clock` is in microseconds since 1970. Without it, the node uses its own idea of the
-    /// time, which doesn't follow adjustments.
-    ///
     /// # Errors
     /// The same as [`SharedKeys::set`](crate::SharedKeys::set), except that it doesn't need a join.
     pub fn write_shared(
         &mut self,
         now: Instant,
         changes: &[SharedChange],
-        system_clock: Option<u64>,
+        terms: WriteTerms<'_>,
         out: &mut Output,
     ) -> Result<u64, Error> {
         self.write(now, out, |core| {
             let cx = &mut core.cx;
             let Some(last) = changes.last() else { return Ok(0) };
             let since = cx.table.changes();
-            shared::write(cx, changes, system_clock.unwrap_or(cx.adjusted_wall_micros()))?;
+            shared::write(cx, changes, terms)?;
             core.receipts.note_write(since, cx.table.changes(), last.key.clone());
             Ok(cx.table.changes())
         })?

@@ -17,7 +17,7 @@ use crate::protocol::context::departures::Departures;
 use crate::protocol::context::symptoms::Symptom;
 use crate::protocol::membership::maps;
 use crate::protocol::replication::departure_gossip;
-use crate::protocol::state::{Entry, Map, Members};
+use crate::protocol::state::{Entry, Map, Members, Stored};
 use crate::protocol::wire::Departure;
 use crate::stats::{Refusal, Stats};
 use crate::value::{Key, Value};
@@ -44,7 +44,7 @@ pub(crate) struct News {
     /// these include the keys of duplicates.
     pub(crate) changes: Vec<(PeerAddr, Key)>,
     /// The shared keys that were set, deleted or have expired.
-    pub(crate) shared: Vec<Key>,
+    pub(crate) shared: Vec<Stored>,
     /// When this node last learned that a peer had reported it as failed, however long ago.
     pub(crate) reported_failed: Option<Instant>,
 }
@@ -55,6 +55,11 @@ pub(crate) struct Maps<'a>(pub(super) &'a mut Context);
 impl Maps<'_> {
     pub(crate) fn now(&self) -> Instant {
         self.0.now
+    }
+
+    /// The wall clock, in microseconds since 1970.
+    pub(crate) fn wall_micros(&self) -> u64 {
+        self.0.adjusted_wall_micros()
     }
 
     pub(crate) fn config(&self) -> &Config {

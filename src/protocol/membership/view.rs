@@ -16,7 +16,7 @@ use crate::instant::Instant;
 use crate::member::{MemberState, Name, PeerAddr};
 use crate::protocol::context::incidents::Incident;
 use crate::protocol::context::{Context, Notice};
-use crate::protocol::logging::{is_on, log_at};
+use crate::protocol::logging::log_at;
 use crate::protocol::state::{Change, Listed, Members, Peer, ServedMap};
 
 /// A newcomer can take a name from a live member only after this many intervals. If it merely seems
@@ -101,9 +101,6 @@ fn announce(cx: &mut Context, peer: PeerAddr, phi: Option<f64>) {
         Listed::Left => log_at!(cx.out, Info, Membership, "{} has left", name.at(peer)),
         _ => {}
     }
-    if is_on!(cx.out, Debug, Replication) {
-        note_outage(cx, peer, listed);
-    }
     let event = match listed {
         Listed::Joining | Listed::Restarting => Event::NewPeer { peer, generation },
         Listed::Alive => Event::PeerAlive { peer, name, generation },
@@ -119,22 +116,6 @@ fn in_zone(members: &Members, peer: PeerAddr) -> String {
         Some(zone) => format!(", in the zone {}", zone.as_str()),
         None if members.zone(members.me()).is_some() => ", without a zone".to_owned(),
         None => String::new(),
-    }
-}
-
-fn note_outage(cx: &mut Context, peer: PeerAddr, listed: Listed) {
-    let name = cx.members.name(peer).to_string();
-    let now = cx.adjusted_wall_micros();
-    if listed == Listed::Alive {
-        cx.outages.end(&name, now);
-    } else if listed == Listed::Failed {
-        // The outage began about this many intervals before it was reported.
-        let mut intervals = 1.0 + cx.config.detector.tolerance;
-        if cx.members.is_out_of_reach(peer) && cx.members.len() > 1 {
-            intervals += cx.config.detector.isolation;
-        }
-        let delay = cx.config.interval.mul_f64(intervals);
-        cx.outages.begin(name, now.saturating_sub(delay.as_micros() as u64));
     }
 }
 

@@ -29,6 +29,7 @@ pub use contact::Contact;
 pub use contact::ReplayWindow;
 pub use entry::{Content, Entry, ValueId};
 pub use keys::KeyCache;
+pub(crate) use map::MapSize;
 pub use map::{Map, MapSnapshot};
 pub use members::{Members, ServedMap, Span};
 pub use own::{Change, OwnMap};
@@ -37,12 +38,12 @@ pub use progress::{Delta, DeltaEntry, Offer, Progress};
 pub use record::{PROTOCOL_VERSION, Record, Software, Status};
 pub use replica::{Applied, Replica};
 pub(crate) use shared_record::SharedFields;
-pub use shared_record::{Keep, SharedRecord, Stamp};
+pub use shared_record::{Keep, MAX_NOTE_BYTES, Remarks, SharedRecord, Stamp};
 #[cfg(all(test, feature = "sim"))]
 pub(crate) use sorted::STEPS;
 pub(crate) use sorted::{SortedMap, insert_sorted};
 pub use table::{BUCKETS, Table, TableSnapshot};
-pub(crate) use table::{KeyRange, bucket_of};
+pub(crate) use table::{KeyRange, Stored, bucket_of};
 #[cfg(feature = "sim")]
 pub use tombstones::KEPT_EXPIRIES;
 pub use tombstones::{KEPT_DELETIONS, MAX_RANKED};

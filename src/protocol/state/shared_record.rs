@@ -13,8 +13,10 @@ use crate::member::Name;
 use crate::msgpack::{Malformed, Reader, Write};
 use crate::protocol::state::entry::Entry;
 
-/// The maximum size of a record, apart from its value. This version needs at most 290 bytes.
+/// The maximum size of a record, apart from its value. This version needs at most 430 bytes.
 const HEAD_BYTES: usize = 512;
+/// The maximum length of a write's note.
+pub const MAX_NOTE_BYTES: usize = 128;
 const VALUE: u64 = 0;
 const TOMBSTONE: u64 = 1;
 /// The bit in [`Stamp::keep`] for [`Keep::is_permanent`]. The bits below it are the seconds,
@@ -36,6 +38,25 @@ pub struct Stamp<'a> {
     pub writer: &'a str,
     /// The encoded [`Keep`].
     pub keep: u64,
+}
+
+/// The optional fields at the end of a record. The tombstone of an expiry has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Remarks<'a> {
+    /// The writer hadn't seen any write to this key with a higher timestamp. Values with a TTL
+    /// leave it out.
+    pub seen: Option<u64>,
+    /// Text from the application.
+    pub note: Option<&'a str>,
+}
+
+impl<'a> Remarks<'a> {
+    /// A field that is missing or of another type says nothing.
+    fn read(bytes: &'a [u8]) -> Remarks<'a> {
+        let mut reader = Reader::new(bytes);
+        let Ok(seen) = reader.optional() else { return Remarks::default() };
+        Remarks { seen, note: reader.str().ok().filter(|note| note.len() <= MAX_NOTE_BYTES) }
+    }
 }
 
 /// How long a record's tombstone is needed, and how reliable its TTL is.
@@ -75,14 +96,31 @@ impl Stamp<'_> {
 
     /// Encodes a record with this stamp and a value, or a tombstone for `None`.
     pub fn encode(&self, value: Option<&[u8]>) -> Vec<u8> {
+        self.encode_with(value, Remarks::default())
+    }
+
+    /// Like [`Stamp::encode`], with remarks.
+    pub fn encode_with(&self, value: Option<&[u8]>, remarks: Remarks<'_>) -> Vec<u8> {
+        let fields = if value.is_some() { 6 } else { 5 };
+        let extra_fields = match remarks {
+            Remarks { note: Some(_), .. } => 2,
+            Remarks { seen: Some(_), .. } => 1,
+            _ => 0,
+        };
         let mut bytes = Vec::new();
-        bytes.put_array(if value.is_some() { 6 } else { 5 });
+        bytes.put_array(fields + extra_fields);
         bytes.put_uint(if value.is_some() { VALUE } else { TOMBSTONE });
         bytes.put_uints(&[self.timestamp, self.lead]);
         bytes.put_str(self.writer);
         bytes.put_uint(self.keep);
         if let Some(value) = value {
             bytes.put_bin(value);
+        }
+        if extra_fields > 0 {
+            bytes.put_optional(remarks.seen);
+        }
+        if let Some(note) = remarks.note {
+            bytes.put_str(note);
         }
         bytes
     }
@@ -98,6 +136,8 @@ pub(crate) struct SharedFields<'a> {
     /// The bytes on either side of [`Stamp::keep`].
     before_keep: &'a [u8],
     after_keep: &'a [u8],
+    /// The encoded [`Remarks`], and any later fields. A type from a later version has none.
+    remarks: &'a [u8],
 }
 
 impl<'a> SharedFields<'a> {
@@ -114,7 +154,8 @@ impl<'a> SharedFields<'a> {
         let stamp = Stamp { timestamp, lead, writer, keep: reader.uint()? };
         let after_keep = reader.as_bytes();
         let value = if kind == VALUE { Some(reader.bin()?) } else { None };
-        Ok(SharedFields { stamp, value, before_keep, after_keep })
+        let remarks = if kind <= TOMBSTONE { reader.as_bytes() } else { &[] };
+        Ok(SharedFields { stamp, value, before_keep, after_keep, remarks })
     }
 
     /// Like [`SharedFields::read`], for a record that comes from outside.
@@ -170,6 +211,24 @@ impl SharedRecord {
         self.fields().stamp
     }
 
+    /// What the writer has added to the write.
+    pub fn remarks(&self) -> Remarks<'_> {
+        Remarks::read(self.fields().remarks)
+    }
+
+    /// Whether both records come from one write, as a value and the tombstone of its expiry do.
+    pub(crate) fn is_same_write(&self, other: &SharedRecord) -> bool {
+        Stamp { keep: 0, ..self.stamp() } == Stamp { keep: 0, ..other.stamp() }
+    }
+
+    /// Whether this is certainly a deletion rather than an expiry. Without remarks, that only shows
+    /// if no value with a TTL is involved.
+    pub(crate) fn is_deletion(&self) -> bool {
+        let only_hides_lasting_value =
+            self.keep() == Keep { is_permanent: true, ..Keep::default() };
+        self.is_tombstone() && (self.remarks().seen.is_some() || only_hides_lasting_value)
+    }
+
     /// How long the record's tombstone is needed.
     pub fn keep(&self) -> Keep {
         Keep::decode(self.stamp().keep)
@@ -219,6 +278,11 @@ impl SharedRecord {
     /// The value, unless there is none or it has expired.
     pub fn value(&self, now: Instant) -> Option<&[u8]> {
         if self.has_expired(now) { None } else { self.fields().value }
+    }
+
+    /// The value, even if it has expired.
+    pub(crate) fn content(&self) -> Option<&[u8]> {
+        self.fields().value
     }
 
     pub(crate) fn has_expired(&self, now: Instant) -> bool {

@@ -31,6 +31,14 @@ pub(crate) struct Row {
     pub(crate) bucket: u8,
 }
 
+/// A change to a table.
+#[derive(Debug)]
+pub(crate) struct Stored {
+    pub(crate) key: Key,
+    pub(crate) replaced: Option<SharedRecord>,
+    pub(crate) record: SharedRecord,
+}
+
 /// A table's records at one moment.
 #[derive(Clone, Debug)]
 pub struct TableSnapshot(pub(crate) SortedMap<Key, Row>);
@@ -93,6 +101,13 @@ impl Table {
     /// Whether this table may have dropped a tombstone that hid a write with this timestamp.
     pub(crate) fn may_have_dropped(&self, key: &str, timestamp: u64) -> bool {
         self.dropped_up_to.get(bucket_of(key)).is_some_and(|highest| timestamp <= *highest)
+    }
+
+    /// A timestamp that no write to this key exceeds, of those that this table has had. Once it may
+    /// have dropped deletions, that could be any write before the oldest one that it keeps.
+    pub(crate) fn latest_seen(&self, key: &str) -> u64 {
+        let timestamp = self.get(key).map(|record| record.stamp().timestamp);
+        timestamp.max(self.deletions.horizon()).unwrap_or(0)
     }
 
     /// Whether a tombstone from this time could have been displaced in another member's table.

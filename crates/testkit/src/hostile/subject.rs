@@ -56,7 +56,9 @@ impl Act {
             Act::Share(key, value) => {
                 let ttl = Some(Duration::from_secs(60));
                 let change = SharedChange { key: (*key).into(), value: value.clone(), ttl };
-                let _ = net.act(at, |node, now, out| node.write_shared(now, &[change], None, out));
+                let _ = net.act(at, |node, now, out| {
+                    node.write_shared(now, &[change], Default::default(), out)
+                });
             }
             Act::Publish(payload) => {
                 let _ =

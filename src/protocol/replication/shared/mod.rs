@@ -13,5 +13,5 @@ mod repair;
 
 pub(crate) use receipts::{Receipts, not_replicated};
 pub(crate) use repair::Repair;
-pub use writes::SharedChange;
 pub(crate) use writes::{Downtime, expire, guess_ttls, restore, write};
+pub use writes::{SharedChange, WriteTerms};

@@ -3,15 +3,18 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
+use crate::config::{Limits, MAX_VALUE_BYTES};
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::symptoms::{Symptom, symptom};
 use crate::protocol::context::{Context, Notice, ROUTINE_WITHIN, Urgency};
-use crate::protocol::logging::{debug, is_on, log_at};
+use crate::protocol::logging::log_at;
 use crate::protocol::membership::maps;
-use crate::protocol::state::{KEPT_DELETIONS, Keep, MAX_RANKED, SharedRecord, Stamp};
+use crate::protocol::state::{
+    KEPT_DELETIONS, Keep, MAX_NOTE_BYTES, MAX_RANKED, MapSize, Remarks, SharedRecord, Stamp,
+};
 use crate::protocol::wire::{SharedContent, SharedItem};
 use crate::stats::Refusal;
 use crate::value::{Key, Value};
@@ -46,6 +49,18 @@ pub struct SharedChange {
     pub ttl: Option<Duration>,
 }
 
+/// What applies to all changes of one write.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WriteTerms<'a> {
+    /// In microseconds since 1970. Without it, the node uses its own idea of the time, which doesn't
+    /// follow adjustments.
+    pub system_clock: Option<u64>,
+    /// Text that travels with each change.
+    pub note: Option<&'a str>,
+    /// An import restores what a table has held, whichever member's limits allowed it.
+    pub is_import: bool,
+}
+
 /// What the wall clock says about the time for which this host was off.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Downtime {
@@ -57,15 +72,20 @@ pub(crate) enum Downtime {
     Missed(Duration),
 }
 
-/// Writes changes to distinct keys. If any exceeds a limit, nothing is changed. `wall_clock` is in
-/// microseconds since 1970.
+/// Writes changes to distinct keys. If any exceeds a limit, nothing is changed.
 pub(crate) fn write(
     cx: &mut Context,
     changes: &[SharedChange],
-    wall_clock: u64,
+    terms: WriteTerms<'_>,
 ) -> Result<(), Error> {
+    if let Some(len) = terms.note.map(str::len).filter(|len| *len > MAX_NOTE_BYTES) {
+        return Err(Error::NoteTooLong { len, limit: MAX_NOTE_BYTES });
+    }
     expire(cx);
-    let limits = cx.config.limits;
+    let mut limits = cx.config.limits;
+    if terms.is_import {
+        limits.value_bytes = MAX_VALUE_BYTES;
+    }
     let writer = cx.members.name(cx.me()).to_string();
     let before = cx.table.size();
     let mut after = before;
@@ -77,7 +97,12 @@ pub(crate) fn write(
         if !deletes_known_key {
             maps::check_entry(&limits, &change.key, len)?;
         }
-        let record = new_record(cx, change, &writer, wall_clock);
+        let record = new_record(cx, change, &writer, terms);
+        let is_new = cx.table.get(&change.key).is_none_or(SharedRecord::is_tombstone);
+        let adds_ttl_key = is_new && change.ttl.is_some() && !record.is_tombstone();
+        if adds_ttl_key && !terms.is_import && is_nearly_full(before, &limits) {
+            return Err(Error::SharedKeysFull { keys: before.keys, bytes: before.bytes });
+        }
         if record.is_tombstone() && cx.table.rivals_of(&record) >= CROWDED_TOMBSTONES {
             symptom!(
                 cx,
@@ -102,8 +127,20 @@ pub(crate) fn write(
     Ok(())
 }
 
+/// The last tenth of the table is for keys without a TTL, so that counters can't block a new setting.
+fn is_nearly_full(size: MapSize, limits: &Limits) -> bool {
+    let reaches = |used: usize, limit: usize| used >= limit - limit / 10;
+    reaches(size.keys, limits.shared_keys()) || reaches(size.bytes, limits.shared_bytes())
+}
+
 /// Creates a record that supersedes the one in the table.
-fn new_record(cx: &Context, change: &SharedChange, writer: &str, wall_clock: u64) -> SharedRecord {
+fn new_record(
+    cx: &Context,
+    change: &SharedChange,
+    writer: &str,
+    terms: WriteTerms<'_>,
+) -> SharedRecord {
+    let wall_clock = terms.system_clock.unwrap_or(cx.adjusted_wall_micros());
     let old = cx.table.get(&change.key);
     let time = time_after(old.map(SharedRecord::stamp).unwrap_or_default(), wall_clock);
     let value = change.value.as_ref().filter(|_| change.ttl != Some(Duration::ZERO));
@@ -121,7 +158,10 @@ fn new_record(cx: &Context, change: &SharedChange, writer: &str, wall_clock: u64
         }
     };
     let stamp = Stamp { writer, keep: keep.encode(), ..time };
-    let encoded = stamp.encode(value.map(Value::as_msgpack));
+    let has_ttl = value.is_some() && ttl.is_some();
+    let seen = (!has_ttl).then(|| cx.table.latest_seen(&change.key));
+    let note = terms.note.filter(|note| !note.is_empty());
+    let encoded = stamp.encode_with(value.map(Value::as_msgpack), Remarks { seen, note });
     SharedRecord::new(&change.key, &encoded, ttl.map(|ttl| cx.now + ttl))
 }
 
@@ -222,9 +262,6 @@ pub(crate) fn restore(
         return Err(Refusal::MemoryFull);
     }
     warn_if_ahead(cx, &key, &record);
-    if is_on!(cx.out, Debug, Replication) {
-        log_lost_conflict(cx, &key, record.stamp());
-    }
     match source {
         Some(source) => store_news(cx, &key, record, source),
         None => store(cx, &key, record),
@@ -317,13 +354,13 @@ fn store(cx: &mut Context, key: &Key, mut record: SharedRecord) {
     if cx.config.data_dir.is_some() {
         cx.table.set_aside_if_buried(key, &record);
     }
+    cx.note_shared_change(key, &record);
     if let Some(dropped) = cx.table.insert(key, record) {
         warn_if_needed(cx, &dropped);
     }
     if let Some(excess) = cx.table.cut_short_excess(cx.now + spreading_time(cx)) {
         warn_if_needed(cx, &excess);
     }
-    cx.note_shared_change(key);
 }
 
 fn spreading_time(cx: &Context) -> Duration {
@@ -382,34 +419,4 @@ fn warn_if_ahead(cx: &mut Context, key: &str, record: &SharedRecord) {
             stamp.writer
         );
     }
-}
-
-/// Logs if `winner` is about to replace a write by this node that its writer can't have seen.
-fn log_lost_conflict(cx: &mut Context, key: &str, winner: Stamp<'_>) {
-    let Some(outage) = cx.outages.of(winner.writer) else { return };
-    let Some(loser) = cx.table.get(key).map(SharedRecord::stamp) else { return };
-    let now = cx.adjusted_wall_micros();
-    let seconds_ahead = winner.written().saturating_sub(now) / 1_000_000;
-    let is_ahead = seconds_ahead >= NOTABLE_SKEW;
-    // A wrong clock hides when the winner was written, so its arrival has to do.
-    let has_just_returned =
-        Duration::from_micros(now.saturating_sub(outage.end)) < cx.config.interval * 5;
-    let is_concurrent = outage.contains(&loser.written())
-        && (winner.written() < outage.end || (is_ahead && has_just_returned));
-    if !is_concurrent || cx.members.name(cx.me()) != loser.writer {
-        return;
-    }
-    let clock = if is_ahead {
-        format!(", by a clock that is at least {seconds_ahead} s ahead of this host's")
-    } else {
-        String::new()
-    };
-    debug!(
-        cx,
-        Replication,
-        "this node's write to the shared key {key:?} has lost a conflict: {} also wrote it while \
-         the two were out of touch, and that write is dated {:.1?} later{clock}",
-        winner.writer,
-        Duration::from_micros(winner.timestamp.saturating_sub(loser.timestamp))
-    );
 }
