@@ -110,6 +110,7 @@ impl Parts {
     ) -> Result<Parts, Error> {
         let keys = Keys::start(settings.key_file.as_ref(), node)?;
         let shared = node.shared();
+        shared.keep_history()?;
         let service = services::start(settings.service.clone(), &commands, node)?;
         let http = http.map(|http| HttpServer::start(http.listen, http.token_file, &service));
         Ok(Parts { http: http.transpose()?, service, shared, keys, commands })

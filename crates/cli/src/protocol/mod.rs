@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine_cluster::support::{hide_keys, hide_value};
+use grapevine_cluster::support::{KeyHistory, hide_keys, hide_value};
 use grapevine_cluster::{
     Entry, Error, Event, Health, Key, Member, Name, Node, PeerAddr, SharedEntry, Value,
 };
@@ -25,6 +25,9 @@ use services::{SERVICE_EVENTS, ServiceLine};
 
 /// The states in which members are listed.
 pub const STATES: [&str; 4] = ["joining", "alive", "failed", "left"];
+
+/// What `health` lists for clients, because an agent refuses a request with a field that it lacks.
+pub const FEATURES: &[&str] = &["shared_edits"];
 
 /// The time that clients have to reconnect to a new agent, and to offer their patterns again.
 pub const RESTORE_TIME: Duration = Duration::from_secs(1);
@@ -130,6 +133,11 @@ pub enum Reply {
         found: Vec<Entry>,
     },
     SharedEntry(SharedEntry),
+    SharedVersion {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        version: Option<String>,
+    },
+    History(KeyHistory),
     SharedEntries {
         entries: Vec<SharedEntry>,
     },
@@ -188,6 +196,7 @@ pub enum Reply {
         overdue: bool,
         /// Lets a client time out a call even if the agent hangs.
         call_timeout_ms: u64,
+        features: &'static [&'static str],
     },
     Metrics {
         metrics: String,

@@ -15,7 +15,7 @@ use crate::agent::running::Agent;
 use crate::agent::state::ledger::Kind;
 use crate::agent::state::quota::Client;
 use crate::protocol::services::ServiceLine;
-use crate::protocol::{Fields, MemberLine, Reply, ReplyError, fields_of};
+use crate::protocol::{FEATURES, Fields, MemberLine, Reply, ReplyError, fields_of};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -361,6 +361,7 @@ pub fn health(agent: &Agent) -> Reply {
         duplicate,
         restoring,
         overdue,
+        features: FEATURES,
         call_timeout_ms,
     }
 }

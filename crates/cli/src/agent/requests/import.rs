@@ -21,8 +21,10 @@ pub struct Import {
     offset: usize,
     #[serde(default)]
     more: bool,
+    pub note: Option<String>,
     pub wait: Option<bool>,
     pub timeout_ms: Option<u64>,
+    pub deadline_ms: Option<u64>,
 }
 
 /// The parts that one connection has sent so far.
@@ -79,11 +81,15 @@ impl Import {
     }
 
     /// Writes all entries, or none.
-    pub fn write(&self, shared: &SharedKeys) -> Result<SharedWrite, ReplyError> {
+    pub fn write(
+        &self,
+        shared: &SharedKeys,
+        note: Option<&str>,
+    ) -> Result<SharedWrite, ReplyError> {
         let writes = self.entries.iter().map(|entry| {
             (&entry.key, entry.msgpack.0.clone(), entry.ttl_ms.map(Duration::from_millis))
         });
-        shared.import(writes).map_err(|error| {
+        shared.import_with_note(writes, note).map_err(|error| {
             ReplyError::new(error.code(), format!("nothing was imported: {}", self.explain(&error)))
         })
     }

@@ -5,10 +5,10 @@
 //! answers reads from its saved keys instead, and rejects writes and backups.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use grapevine_cluster::{Error, SetOptions, SharedWrite, Topic, Value};
-use grapevine_embed::value_for;
+use grapevine_cluster::{Error, SetOptions, SharedEdit, SharedKeys, SharedWrite, Topic, Value};
+use grapevine_embed::{unix_milliseconds, value_for};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -41,13 +41,24 @@ pub enum Attempt {
 }
 
 enum Operation {
-    Set { key: String, value: Value, ttl: Option<Duration>, by: Client },
-    Delete { key: String, by: Client },
-    Import { import: Import, by: Client },
+    Set { key: String, value: Value, ttl: Option<Duration>, terms: Terms },
+    Delete { key: String, terms: Terms },
+    Import { import: Import, terms: Terms },
     Get { key: String },
+    History { key: String },
     List { prefix: String },
     Export { prefix: String, is_backup: bool },
     Publish { topic: Topic, value: Value },
+}
+
+/// What a client says about a write, apart from its keys and values.
+struct Terms {
+    by: Client,
+    if_version: Option<String>,
+    if_absent: bool,
+    note: Option<String>,
+    /// When the client stops waiting, in milliseconds since the Unix epoch.
+    deadline_ms: Option<u64>,
 }
 
 /// How far an operation has progressed.
@@ -62,16 +73,23 @@ pub struct Set {
     key: String,
     pub value: Box<RawValue>,
     ttl_ms: Option<u64>,
+    if_version: Option<String>,
+    if_absent: Option<bool>,
+    note: Option<String>,
     wait: Option<bool>,
     timeout_ms: Option<u64>,
+    deadline_ms: Option<u64>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Delete {
     key: String,
+    if_version: Option<String>,
+    note: Option<String>,
     wait: Option<bool>,
     timeout_ms: Option<u64>,
+    deadline_ms: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -103,30 +121,44 @@ pub struct Publish {
 }
 
 impl Task {
-    pub fn set(
-        agent: &Agent,
-        Set { key, value, ttl_ms, wait, timeout_ms }: Set,
-        by: Client,
-    ) -> Result<Task, ReplyError> {
+    pub fn set(agent: &Agent, set: Set, by: Client) -> Result<Task, ReplyError> {
+        let Set { key, value, ttl_ms, if_version, if_absent, note, wait, timeout_ms, deadline_ms } =
+            set;
+        let if_absent = if_absent == Some(true);
+        if if_absent && if_version.is_some() {
+            let text = "shared_set: send `if_version` or `if_absent`, not both";
+            return Err(ReplyError::new("bad_request", text));
+        }
         let value = value_for(&agent.node, value.get())?;
-        let operation = Operation::Set { key, value, ttl: ttl_ms.map(Duration::from_millis), by };
+        let terms = Terms { by, if_version, if_absent, note, deadline_ms };
+        let operation =
+            Operation::Set { key, value, ttl: ttl_ms.map(Duration::from_millis), terms };
         Ok(Task { awaits_copy: wait == Some(true), ..Task::new(operation, timeout_ms) })
     }
 
-    pub fn delete(Delete { key, wait, timeout_ms }: Delete, by: Client) -> Task {
+    pub fn delete(delete: Delete, by: Client) -> Task {
+        let Delete { key, if_version, note, wait, timeout_ms, deadline_ms } = delete;
+        let terms = Terms { by, if_version, if_absent: false, note, deadline_ms };
         Task {
             awaits_copy: wait == Some(true),
-            ..Task::new(Operation::Delete { key, by }, timeout_ms)
+            ..Task::new(Operation::Delete { key, terms }, timeout_ms)
         }
     }
 
     /// The task for an import whose parts have all arrived.
-    pub fn import(import: Import, by: Client) -> Task {
-        let Import { wait, timeout_ms, .. } = import;
+    pub fn import(mut import: Import, by: Client) -> Task {
+        let Import { wait, timeout_ms, deadline_ms, .. } = import;
+        let note = import.note.take();
+        let terms = Terms { by, if_version: None, if_absent: false, note, deadline_ms };
         Task {
             awaits_copy: wait == Some(true),
-            ..Task::new(Operation::Import { import, by }, timeout_ms)
+            ..Task::new(Operation::Import { import, terms }, timeout_ms)
         }
+    }
+
+    pub fn history(get: WhenJoined<Get>) -> Task {
+        let operation = Operation::History { key: get.request.key };
+        Task { is_partial: get.partial, ..Task::new(operation, get.timeout_ms) }
     }
 
     pub fn get(get: WhenJoined<Get>) -> Task {
@@ -157,10 +189,13 @@ impl Task {
     /// Estimates the memory that the task holds while it waits.
     pub fn bytes(&self) -> usize {
         match &self.operation {
-            Operation::Set { key, value, .. } => key.len() + value.as_msgpack().len(),
-            Operation::Delete { key, .. } | Operation::Get { key } => key.len(),
+            Operation::Set { key, value, terms, .. } => {
+                key.len() + value.as_msgpack().len() + terms.bytes()
+            }
+            Operation::Delete { key, terms } => key.len() + terms.bytes(),
+            Operation::Get { key } | Operation::History { key } => key.len(),
             Operation::List { prefix } | Operation::Export { prefix, .. } => prefix.len(),
-            Operation::Import { import, .. } => import.bytes(),
+            Operation::Import { import, terms } => import.bytes() + terms.bytes(),
             Operation::Publish { value, .. } => value.as_msgpack().len(),
         }
     }
@@ -221,7 +256,7 @@ impl Task {
                         let left = deadline.saturating_duration_since(Instant::now());
                         write.wait_replicated_unless(left, &|| client.is_gone())?;
                     }
-                    Ok(Reply::Done {})
+                    Ok(written(&write))
                 }
             })
         };
@@ -249,6 +284,46 @@ impl Task {
     }
 }
 
+impl Terms {
+    fn bytes(&self) -> usize {
+        self.if_version.iter().chain(&self.note).map(String::len).sum()
+    }
+
+    /// A timeout would only start now, even if the request has sat waiting for a paused agent.
+    fn check_deadline(&self) -> Result<(), ReplyError> {
+        if self.deadline_ms.is_some_and(|deadline| deadline <= unix_milliseconds(SystemTime::now()))
+        {
+            let text = "nothing was written, because the deadline passed before the agent got to \
+                        the request; check whether its process was suspended";
+            return Err(ReplyError { not_run: true, ..ReplyError::new("timed_out", text) });
+        }
+        Ok(())
+    }
+
+    fn edit<'a>(
+        &'a self,
+        shared: &'a SharedKeys,
+        key: &'a str,
+    ) -> Result<SharedEdit<'a>, ReplyError> {
+        self.check_deadline()?;
+        let mut edit = shared.edit(key);
+        if let Some(version) = &self.if_version {
+            edit = edit.if_version(version);
+        }
+        if self.if_absent {
+            edit = edit.if_absent();
+        }
+        if let Some(note) = &self.note {
+            edit = edit.note(note);
+        }
+        Ok(edit)
+    }
+}
+
+fn written(write: &SharedWrite) -> Reply {
+    Reply::SharedVersion { version: write.version().map(str::to_owned) }
+}
+
 /// The reason why the agent hasn't joined, if it has fallen back on its saved keys.
 fn offline_error(agent: &Agent) -> Option<Error> {
     if agent.has_joined() {
@@ -262,9 +337,10 @@ impl Operation {
     /// The order doesn't matter here, because nothing can be written.
     fn answer_offline(self, agent: &Agent, not_joined: Error) -> Result<Reply, ReplyError> {
         match self {
-            Operation::Get { .. } | Operation::List { .. } | Operation::Export { .. } => {
-                self.answer(agent)
-            }
+            Operation::Get { .. }
+            | Operation::History { .. }
+            | Operation::List { .. }
+            | Operation::Export { .. } => self.answer(agent),
             _ => Err(not_joined.into()),
         }
     }
@@ -272,7 +348,7 @@ impl Operation {
     fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         match self.apply(agent)? {
             Progress::Done(reply) => Ok(reply),
-            Progress::Written(_) => Ok(Reply::Done {}),
+            Progress::Written(write) => Ok(written(&write)),
         }
     }
 
@@ -284,20 +360,22 @@ impl Operation {
             }
         };
         Ok(match self {
-            Operation::Set { key, value, ttl, by } => {
-                let write = shared.set_with(&key, value, SetOptions::new().ttl(ttl))?;
-                record(by, "set", &key);
+            Operation::Set { key, value, ttl, terms } => {
+                let write =
+                    terms.edit(shared, &key)?.set_with(value, SetOptions::new().ttl(ttl))?;
+                record(terms.by, "set", &key);
                 Progress::Written(write)
             }
-            Operation::Delete { key, by } => {
-                let write = shared.delete(&key)?;
-                record(by, "deleted", &key);
+            Operation::Delete { key, terms } => {
+                let write = terms.edit(shared, &key)?.delete()?;
+                record(terms.by, "deleted", &key);
                 Progress::Written(write)
             }
-            Operation::Import { import, by } => {
-                let write = import.write(shared)?;
+            Operation::Import { import, terms } => {
+                terms.check_deadline()?;
+                let write = import.write(shared, terms.note.as_deref())?;
                 for key in import.keys() {
-                    record(by, "imported", key);
+                    record(terms.by, "imported", key);
                 }
                 Progress::Written(write)
             }
@@ -305,6 +383,9 @@ impl Operation {
                 let missing =
                     || ReplyError::new("not_found", format!("there is no shared key `{key}`"));
                 Progress::Done(Reply::SharedEntry(shared.entry(&key).ok_or_else(missing)?))
+            }
+            Operation::History { key } => {
+                Progress::Done(Reply::History(shared.history(&key).ok_or(Error::Stopped)?))
             }
             Operation::Export { prefix, is_backup } => {
                 let entries = shared.list(&prefix).into_iter().map(Into::into).collect();
