@@ -139,6 +139,8 @@ pub enum Rule {
     SharedKeysNeverGoBack,
     /// A write of a shared key takes effect immediately, and beats what its writer had seen.
     LaterWritesWin,
+    /// A write is reported as lost only if another has beaten it without having seen it.
+    OnlyConflictsAreReported,
     /// A shared key expires on time. Once deleted or expired, it never returns.
     DeletedKeysStayGone,
     /// A write counts as replicated once another member has it, and no earlier.

@@ -356,8 +356,13 @@ impl<'a> Reader<'a> {
                 self.uints(&[Role::Flags, Role::Counter, Role::Counter])?;
                 self.text(Role::Key)?;
                 self.uint(Role::Ttl)?;
-                let has_value = fields > 5;
-                if has_value { self.bytes(Role::Content) } else { Some(()) }
+                let has_value = matches!(self.rest.first(), Some(0xc4..=0xc6));
+                if has_value {
+                    self.bytes(Role::Content)?;
+                }
+                let remarks = fields.checked_sub(if has_value { 6 } else { 5 })?;
+                self.last_fields(remarks.min(1), &[Role::Counter])?;
+                if remarks > 1 { self.text(Role::Key) } else { Some(()) }
             }
             Table::Entries => {
                 self.text(Role::Key)?;

@@ -51,6 +51,7 @@ pub(super) enum Operation {
     SetSharedWithTtl,
     SetSharedBeyondLimit,
     DeleteShared,
+    ReportLostWrite,
     WaitReplicated,
     ListShared,
     WatchShared,

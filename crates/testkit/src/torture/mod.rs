@@ -12,6 +12,7 @@ mod excuse;
 mod finale;
 mod last_messages;
 mod links;
+mod lost_writes;
 mod operator;
 mod overload;
 mod own_events;

@@ -38,17 +38,19 @@ pub(super) enum Content {
 
 /// One attempt to set or delete a shared key. Its index is its id, and part of its value.
 pub(super) struct Write {
-    key: Key,
+    pub(super) key: Key,
     writer: usize,
     at: Instant,
-    content: Content,
+    pub(super) content: Content,
     /// `None` if the write was rejected.
-    rank: Option<Rank>,
+    pub(super) rank: Option<Rank>,
+    /// What the writer's table had for the key before.
+    pub(super) replaced: Option<Rank>,
 }
 
 /// The part of an application that uses shared keys.
 pub(super) struct SharedUser {
-    handle: SharedKeys,
+    pub(super) handle: SharedKeys,
     table: WatchTable,
     slow_table: WatchTable,
     /// The latest write of each key that the application is known to have seen.
@@ -91,6 +93,8 @@ impl Run<'_> {
             return;
         }
         let handle = process.node.shared();
+        // This only fails if the node has stopped.
+        let _ = handle.keep_history();
         process.shared = Some(SharedUser {
             table: WatchTable::new(&handle),
             slow_table: WatchTable::new(&handle),
@@ -115,18 +119,24 @@ impl Run<'_> {
         }
         let limits = self.torture.deployment.config.limits;
         let is_beyond_quota = match content {
-            Content::Value { bytes, .. } => {
+            Content::Value { bytes, ttl } => {
                 let listed = user.handle.list("");
                 let others = || listed.iter().filter(|entry| entry.key != key);
                 let size_of = |key: &str, bytes| key.len() + bytes + STORED_OVERHEAD_BYTES;
                 let used: usize =
                     others().map(|it| size_of(&it.key, it.value.as_msgpack().len())).sum();
-                let lacks_slot =
-                    user.handle.value(&key).is_none() && listed.len() >= limits.keys / 4;
-                lacks_slot || used + size_of(&key, bytes) > limits.map_bytes / 4
+                let is_new = user.handle.value(&key).is_none();
+                let is_full = |used: usize, limit: usize| match ttl {
+                    Some(_) => used * 10 >= limit / 4 * 9,
+                    None => used >= limit / 4,
+                };
+                let lacks_room =
+                    is_full(listed.len(), limits.keys) || is_full(used, limits.map_bytes);
+                (is_new && lacks_room) || used + size_of(&key, bytes) > limits.map_bytes / 4
             }
             Content::Tombstone => false,
         };
+        let replaced = process.rank_of(&key);
         let (operation, result) = match content {
             Content::Value { bytes, ttl: None } => {
                 (Operation::SetShared, user.handle.set(&key, numbered(number, bytes)))
@@ -139,7 +149,7 @@ impl Run<'_> {
             Content::Tombstone => (Operation::DeleteShared, user.handle.delete(&key)),
         };
         let rank = result.as_ref().ok().and_then(|_| process.rank_of(&key));
-        self.writes.push(Write { key, writer: id, at: self.now(), content, rank });
+        self.writes.push(Write { key, writer: id, at: self.now(), content, rank, replaced });
         self.note(format_args!("sees {}: {:?}", self.writes[number], result.as_ref().map(drop)));
         self.count(operation);
         match result {
@@ -323,6 +333,7 @@ impl Run<'_> {
         let difference = self.watch_problem(id, &user.slow_table, &listed);
         let difference = difference.map(|text| format!("a slow reader: {text}"));
         self.check(Rule::SharedWatchMatchesList, id, difference);
+        self.check_lost_writes(id);
     }
 
     /// A watch shows nothing during the join, unless the node has fallen back on a saved table.
@@ -402,7 +413,7 @@ impl Run<'_> {
 
     // What really happened.
 
-    fn shared_keys(&self) -> impl Iterator<Item = Key> {
+    pub(super) fn shared_keys(&self) -> impl Iterator<Item = Key> {
         (0..self.torture.sharing.map_or(0, |it| it.keys)).map(|number| self.shared_key(number))
     }
 
@@ -464,7 +475,7 @@ impl Write {
 
 impl fmt::Display for Write {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Write { key, writer, at, content, rank } = self;
+        let Write { key, writer, at, content, rank, .. } = self;
         write!(f, "{key:.9} = {content:?} (process {writer}, {at:?}, {rank:?})")
     }
 }

@@ -309,9 +309,8 @@ fn lost_conflict_is_logged_but_no_overwrite() {
         sim.run_for(secs(20));
         winner.set("later", 2).unwrap();
         sim.run_for(secs(1));
-        assert_says(&sim, &["DEBUG", "flag", "lost a conflict: rival"]);
-        assert_eq!(count(&sim, &["lost a conflict"]), 1);
-        assert_eq!(count(&sim, &["lost a conflict", "ahead"]) > 0, ahead_ms > 0);
+        assert_says(&sim, &["WARN", "flag", "was lost: rival"]);
+        assert_eq!(count(&sim, &["was lost"]), 1);
     }
 }
 

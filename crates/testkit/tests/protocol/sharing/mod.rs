@@ -9,6 +9,7 @@ mod backups;
 mod costs;
 mod deletion;
 mod disk;
+mod editing;
 mod forgotten;
 mod handover;
 mod identity;

@@ -260,13 +260,15 @@ fn import_beyond_a_limit_changes_nothing() {
     import(&member, 10, 1);
     import(&member, 10, 2);
     let before = member.shared.list("");
-    let with = |key, size| {
+    let with = |key: &str, size| {
         let entries = [("key/0", value_of_size(300), None), (key, value_of_size(size), None)];
         member.shared.import(entries).unwrap_err()
     };
     assert!(matches!(with("one more", 300), Error::SharedKeysFull { .. }));
-    assert!(matches!(with("key/1", limits.value_bytes + 1), Error::ValueTooLarge { .. }));
+    assert!(matches!(with(&"k".repeat(257), 300), Error::KeyTooLong { .. }));
     assert_eq!(member.shared.list(""), before);
+    // Another member may have had a higher limit.
+    member.shared.import([("key/1", value_of_size(limits.value_bytes + 1), None)]).unwrap();
 }
 
 #[test]

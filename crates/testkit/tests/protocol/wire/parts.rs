@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use grapevine_cluster::internals::{
-    Content, Delta, Entry, Instant, Query, RecordsMessage, Rumor, SharedRecord, Stamp, ValueId,
-    WireContent, WireEntry, generation_hash, put_delta, put_entry, put_range, seed_hash,
+    Content, Delta, Entry, Instant, Query, RecordsMessage, Remarks, Rumor, SharedRecord, Stamp,
+    ValueId, WireContent, WireEntry, generation_hash, put_delta, put_entry, put_range, seed_hash,
 };
 use grapevine_cluster::{Config, Name, Node, Value};
 use grapevine_testkit::forge::{delta, peer};
@@ -56,6 +56,8 @@ fn documented_shared_records_and_queries_are_right() {
         check(&format!("The record hash of `{key}`"), hash.to_be_bytes());
     }
     check("The record of `mode` once it has expired", stamp.encode(None));
+    let remarks = Remarks { seen: Some(stamp.timestamp - 1), note: Some("ann") };
+    check("A deletion with `seen` and a note", stamp.encode_with(None, remarks));
     check("A query for both keys", Query::Keys(vec!["mode", "old"]).encode());
     let mut ranges = Vec::new();
     put_range(&mut ranges, &(20..51));
