@@ -42,3 +42,38 @@ pub(super) fn report_if_lost(maps: &mut Maps<'_>, stored: &Stored) {
     );
     maps.log(Symptom::LostWrite, text);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::instant::Instant;
+    use crate::protocol::state::{Keep, Remarks, Stamp};
+    use crate::shared::entry::Removal;
+
+    fn write(timestamp: u8, writer: &str, seen: Option<u64>) -> SharedRecord {
+        let stamp = Stamp { timestamp: timestamp.into(), writer, ..Stamp::default() };
+        let encoded = stamp.encode_with(Some(&[timestamp]), Remarks { seen, note: None });
+        SharedRecord::new("k", &encoded, None)
+    }
+
+    #[test]
+    fn loss_needs_proof_from_both_records() {
+        assert!(is_lost(&write(2, "a", Some(1)), &write(3, "b", Some(1))));
+        assert!(!is_lost(&write(2, "a", Some(1)), &write(3, "b", Some(2))));
+        assert!(!is_lost(&write(2, "a", Some(1)), &write(3, "a", Some(1))));
+        assert!(!is_lost(&write(2, "a", Some(1)), &write(3, "b", None)));
+        assert!(!is_lost(&write(2, "a", None), &write(3, "b", Some(1))));
+    }
+
+    #[test]
+    fn tombstone_without_remarks_is_a_deletion_only_if_it_cannot_be_an_expiry() {
+        let removal = |seconds| {
+            let keep = Keep { seconds, is_permanent: true, guess: None }.encode();
+            let encoded = Stamp { timestamp: 3, lead: 0, writer: "b", keep }.encode(None);
+            let tombstone = SharedRecord::new("k", &encoded, None);
+            Removal::of(Instant::ZERO, &write(2, "a", None), Some(&tombstone))
+        };
+        assert!(matches!(removal(0), Some(Removal::Deleted { writer, .. }) if writer == "b"));
+        assert_eq!(removal(60), None);
+    }
+}

@@ -155,6 +155,9 @@ def shared_keys():
     examples = {
         "The table sum": TABLE.sum(),
         "The record of `mode` once it has expired": expired.entries["mode"].encoded,
+        "A deletion with `seen` and a note": pack(
+            [wire.TOMBSTONE, STARTED * 1000, 0, "web-1", 4, STARTED * 1000 - 1, "ann"]
+        ),
         "A query for differences, with five sums": query_for_differences(buckets=5),
         "A query for both keys": pack(wire.KEYS, "mode", "old"),
         "A query for the page above, from byte 20": rest_of_page,

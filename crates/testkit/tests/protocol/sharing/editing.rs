@@ -2,13 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use grapevine_cluster::internals::{Message, Rumor, START_MS, SharedRecord, Stamp, put_shared};
 use grapevine_cluster::sim::Sim;
 use grapevine_cluster::support::PastKind;
-use grapevine_cluster::{Change, Error, Limits, Removal, SetOptions, Value};
-use grapevine_testkit::forge::Forger;
+use grapevine_cluster::{Error, Limits, Removal, SetOptions, Value};
 use grapevine_testkit::nodes::start_all;
-use grapevine_testkit::{checked_sim, ms, secs, unchecked_sim};
+use grapevine_testkit::{checked_sim, secs, unchecked_sim};
 
 use super::{Member, addrs, builder, cluster, converge, each_seed, set_and_delete, value_of_size};
 
@@ -40,21 +38,6 @@ fn cluster_with_history(sim: &Sim, size: u8) -> Vec<Member> {
         member.shared.keep_history().unwrap();
     }
     members
-}
-
-/// Delivers a record without remarks, as members of the first release write them.
-fn inject_plain_record(sim: &Sim, to: &Member, key: &str, keep: u64, value: Option<&[u8]>) {
-    let timestamp = START_MS * 1_000 + sim.elapsed().as_micros() as u64;
-    let encoded = Stamp { timestamp, lead: 0, writer: "older", keep }.encode(value);
-    let to = to.node.addr();
-    let mut engine = sim.engine();
-    let mut item = Vec::new();
-    put_shared(&mut item, key, &SharedRecord::new(key, &encoded, None), engine.now());
-    let forger = Forger::new();
-    let rumor = forger.encode(&Message::Rumor(Rumor { shared: &item, ..Rumor::default() }));
-    engine.inject(to, forger.addr(), &rumor).unwrap();
-    drop(engine);
-    sim.run_for(secs(1));
 }
 
 #[test]
@@ -184,23 +167,6 @@ fn restart_does_not_report_a_loss_again() {
     members[1] = Member::join(sim, with_disk(1));
     sim.run_for(secs(5));
     assert_eq!(losses(&members), [0, 0]);
-}
-
-#[test]
-fn members_that_write_no_remarks_raise_no_alarm_but_are_named_as_deleters() {
-    const HIDES_LASTING_VALUE: u64 = 1 << 31;
-    let sim = &unchecked_sim(1);
-    let members = cluster(sim, 1);
-    let shared = &members[0].shared;
-    shared.set("k", 1).unwrap();
-    sim.run_for(ms(10));
-    inject_plain_record(sim, &members[0], "k", 0, Some(&[2]));
-    let watch = shared.watch("");
-    assert!(matches!(watch.try_recv(), Ok(Change::Added(entry)) if entry.writer == "older"));
-    inject_plain_record(sim, &members[0], "k", HIDES_LASTING_VALUE, None);
-    let removal = watch.try_recv().unwrap().entry().removal.clone();
-    assert!(matches!(removal, Some(Removal::Deleted { writer, .. }) if writer == "older"));
-    assert_eq!(losses(&members), [0]);
 }
 
 #[test]
