@@ -558,7 +558,7 @@ pub struct WatchArgs {
     pub prefix: String,
     /// A shell command to run once the agent has joined, and again after each change. It receives
     /// all matching entries on standard input, as a JSON array of objects with key and value, plus
-    /// name and peer (or writer and written_ms for shared keys). Runs never overlap, and a failed
+    /// name and peer (or writer, written_ms and version for shared keys). Runs never overlap, and a failed
     /// run is retried.
     #[arg(long, value_name = "COMMAND", conflicts_with = "json", value_parser = shell_command)]
     pub exec: Option<String>,
@@ -582,10 +582,18 @@ pub enum SharedCommand {
         /// [default: never].
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Option<Duration>,
+        /// Write only if the key has this version, as `shared get --json` prints it, and otherwise
+        /// exit with status 3. This is exact through one agent, but not a lock across members.
+        #[arg(long, value_name = "VERSION")]
+        if_version: Option<String>,
+        /// Write only if the key doesn't exist, and otherwise exit with status 3. This isn't a lock
+        /// across members either.
+        #[arg(long, conflicts_with = "if_version")]
+        if_absent: bool,
         #[command(flatten)]
         args: SharedWriteArgs,
     },
-    /// Print the value of a shared key.
+    /// Print the value of a shared key; --json adds its version.
     Get {
         #[arg(value_parser = key)]
         key: String,
@@ -596,8 +604,19 @@ pub enum SharedCommand {
     Delete {
         #[arg(value_parser = key)]
         key: String,
+        /// Delete only if the key has this version, as `shared get --json` prints it, and otherwise
+        /// exit with status 3. This is exact through one agent, but not a lock across members.
+        #[arg(long, value_name = "VERSION")]
+        if_version: Option<String>,
         #[command(flatten)]
         args: SharedWriteArgs,
+    },
+    /// List the changes to a shared key that the agent has seen, and who made them.
+    History {
+        #[arg(value_parser = key)]
+        key: String,
+        #[command(flatten)]
+        client: ClientArgs,
     },
     /// Print a backup of the shared keys, which `shared import` can restore.
     ///
@@ -689,10 +708,15 @@ pub struct GetArgs {
 /// Options for the commands that change a shared key.
 #[derive(Debug, Group)]
 pub struct SharedWriteArgs {
+    /// Say why you are making this change. The note starts with your user name, is up to 128 bytes
+    /// long in all, and appears in `shared history`.
+    #[arg(long, value_name = "TEXT")]
+    pub note: Option<String>,
     /// Don't wait for a copy on another member, or for the agent's disk.
     #[arg(long)]
     pub no_wait: bool,
-    /// How long to wait for the agent to join and for another member to receive a copy, up to 1h.
+    /// How long to wait for the agent, its join and a copy on another member, up to 1h. An agent
+    /// that hangs gets one more second to reply.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     #[arg(default_value = "10s")]
     pub timeout: Duration,
@@ -834,8 +858,9 @@ pub struct AgentArgs {
     /// `warn,grapevine::detector=debug` [default: RUST_LOG, or info].
     #[arg(long, env = "GRAPEVINE_LOG", value_name = "LEVEL", value_parser = log_filter)]
     pub log: Option<String>,
-    /// Log which shared keys this agent's clients change or delete, without values, at the level
-    /// `info`. After a burst of 100, the limit for each kind of write is one a second.
+    /// Log which shared keys this agent's clients change or delete, with notes but without values,
+    /// at the level `info`. After a burst of 100, the limit for each kind of write is one a second.
+    /// Keys with a TTL are counted separately.
     #[arg(long, env = "GRAPEVINE_LOG_SHARED_WRITES", value_parser = switch)]
     pub log_shared_writes: bool,
     /// The time limit for calls in progress to finish, and then again for leaving the cluster, up

@@ -21,6 +21,8 @@ pub enum Failure {
     Refused(String),
     /// Another process holds an address, a directory or a control socket. The exit status is 1.
     InUse(String),
+    /// The condition of a write doesn't hold. The exit status is 3.
+    Conflict(String),
     /// Any other failure. The exit status is 1.
     Failed(String),
     /// Standard output was closed by its reader. Nothing is printed, and the exit status is 0.
@@ -39,6 +41,7 @@ impl Failure {
             Failure::Usage(text)
             | Failure::Refused(text)
             | Failure::InUse(text)
+            | Failure::Conflict(text)
             | Failure::Failed(text) => Some(text),
             Failure::NobodyReads => None,
         }
@@ -48,7 +51,11 @@ impl Failure {
     pub fn report(self) -> u8 {
         let Some(text) = self.text() else { return 0 };
         note(text);
-        if matches!(self, Failure::Usage(_)) { 2 } else { 1 }
+        match self {
+            Failure::Usage(_) => 2,
+            Failure::Conflict(_) => 3,
+            _ => 1,
+        }
     }
 }
 

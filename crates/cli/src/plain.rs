@@ -22,12 +22,16 @@ pub fn event(event: &Object) -> String {
         }
         (None, _) => {}
     }
-    // A removed entry is the one that was last reported, so it doesn't say who removed it.
-    if event.get("change") != "removed" {
-        let write = event.text("writer").zip(number("written_ms"));
-        parts.extend(write.map(|(writer, written_ms)| origin(&writer, written_ms)));
+    // The other fields of a removed entry describe its last value.
+    if let Some(removal) = event.object("removal") {
+        let cause = removal.text("cause").as_deref().map(printable);
+        parts.push(Vec::from_iter(cause.into_iter().chain(origin_of(&removal))).join(" "));
+        parts.extend(note_of(&removal));
+    } else if event.get("change") != "removed" {
+        parts.extend(origin_of(event));
         let ttl = number("ttl_ms").map(Duration::from_millis);
         parts.extend(ttl.map(|ttl| format!("for {}", duration(ttl))));
+        parts.extend(note_of(event));
     }
     parts.extend(
         number("duration_ms").map(|ms| format!("for {}", duration(Duration::from_millis(ms)))),
@@ -52,12 +56,25 @@ pub fn event(event: &Object) -> String {
     format!("{kind:<16} {}", parts.join("  ")).trim_end().to_owned()
 }
 
+fn origin_of(write: &Object) -> Option<String> {
+    Some(origin(&write.text("writer")?, write.get("written_ms").as_u64()?))
+}
+
+fn note_of(write: &Object) -> Option<String> {
+    write.json("note").map(|note| format!("note {}", printable_json(note.to_owned())))
+}
+
 /// Says who wrote a shared key, and when.
 pub fn origin(writer: &str, written_ms: u64) -> String {
+    format!("by {} at {}", printable(writer), time(written_ms))
+}
+
+/// Formats a time in UTC, to the second.
+pub fn time(unix_ms: u64) -> String {
     // RFC 3339 ends with the year 9999, but a peer can send any time.
     const LATEST_MS: u64 = 253_402_300_799_999;
-    let time = UNIX_EPOCH + Duration::from_millis(written_ms.min(LATEST_MS));
-    format!("by {} at {}", printable(writer), humantime::format_rfc3339_seconds(time))
+    let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(LATEST_MS));
+    humantime::format_rfc3339_seconds(time).to_string()
 }
 
 /// Escapes terminal control characters.

@@ -143,7 +143,7 @@ impl Agent {
             max_line_bytes,
             write_log: args.log_shared_writes.then(WriteLog::default),
             known: KnownPool::default(),
-            quotas: Quotas::new(max_line_bytes),
+            quotas: Quotas::new(max_line_bytes, settings.node.limits.map_bytes),
             own_keys,
             restored: setup.restored,
             parent_was_signaled: setup.parent_was_signaled,

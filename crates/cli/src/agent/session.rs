@@ -25,7 +25,7 @@ use crate::agent::requests::offers::Offers;
 use crate::agent::requests::order::{Lane, Order};
 use crate::agent::requests::request::{Drain, Request, RequestLine};
 use crate::agent::requests::requester::Interest;
-use crate::agent::requests::shared::{Attempt, Task};
+use crate::agent::requests::shared::{Attempt, Started, Task};
 use crate::agent::requests::streams::{Stream, Subscribe};
 use crate::agent::requests::waits::{Outcome, Wait};
 use crate::agent::running::{Agent, End};
@@ -276,7 +276,7 @@ impl Session {
         // Shutdown waits until this is dropped, after the reply or after the last event.
         let writing = self.agent.writing();
         let _replying = self.replies.writing.token();
-        let RequestLine { id, is_call, replies_to, request, bytes } = line;
+        let RequestLine { id, is_call, is_shared_write, replies_to, request, bytes } = line;
         match request.and_then(|request| self.dispatch(&id, request, bytes)) {
             Ok(Outcome::Reply(reply)) => self.write(&reply_line(&id, Ok(reply))),
             Ok(Outcome::Partial(reply)) => self.write(&partial_reply_line(&id, reply)),
@@ -284,6 +284,7 @@ impl Session {
                 .wait(&id, wait, bytes)
                 .or_else(|problem| self.write(&reply_line(&id, Err(problem)))),
             Ok(Outcome::Started) => Ok(()),
+            Ok(Outcome::Unconfirmed(problem)) => self.write(&reply_line(&id, Err(problem))),
             Ok(Outcome::Stream(stream)) => {
                 let memory = match self.agent.quotas.held_bytes.take_if_large(self.client, bytes) {
                     Ok(memory) => memory,
@@ -301,12 +302,15 @@ impl Session {
                 }
                 // A call that is refused here has never reached the service.
                 problem.not_run |= is_call;
+                if is_shared_write {
+                    problem = problem.unwritten();
+                }
                 self.write(&reply_line(&id, Err(problem)))
             }
         }
     }
 
-    /// `bytes` is the memory that the request takes.
+    /// `bytes` is the memory that the request takes. An error means that no shared key was written.
     fn dispatch(
         &mut self,
         id: &RawValue,
@@ -467,20 +471,26 @@ impl Session {
             Ok(share) => share,
             Err(_) if self.agent.has_joined() && !task.awaits_copy() => {
                 // A client that sends a flood of messages is slowed down by not reading from it.
-                let wait = task.start(&self.agent, &self.order)?;
+                let wait = task.start(&self.agent, &self.order)?.wait;
                 return wait(&self.agent, &requester).map(Outcome::Reply);
             }
             Err(problem) => return Err(problem),
         };
         let memory = self.agent.quotas.held_bytes.take_if_large(self.client, task.bytes())?;
-        let wait = task.start(&self.agent, &self.order)?;
+        let Started { wait, has_written } = task.start(&self.agent, &self.order)?;
         let waiting = self.reply_later("wait", id, Some(share), move |agent| {
             let _memory = memory;
             let reply = wait(agent, &requester);
             flush_copy(agent);
             reply
         });
-        waiting.map_err(|problem| ReplyError { not_run: false, ..problem })
+        match waiting {
+            Err(ReplyError { message, .. }) if has_written => {
+                let text = format!("the write was made, but cannot be confirmed: {message}");
+                Ok(Outcome::Unconfirmed(ReplyError::new("not_replicated", text)))
+            }
+            waiting => waiting,
+        }
     }
 
     fn import(&mut self, id: &RawValue, part: Import) -> Result<Outcome, ReplyError> {

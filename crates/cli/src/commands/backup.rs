@@ -7,7 +7,6 @@
 use std::collections::{BTreeSet, HashSet};
 use std::io::{self, Write};
 
-use grapevine_cluster::support::{Item, Items, read_items};
 use grapevine_embed::value_from_json;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -66,10 +65,9 @@ pub fn write(entries: Vec<ExportedEntry>, now_ms: u64, mut out: impl Write) -> i
         if index > 0 {
             out.write_all(b",")?;
         }
-        let ExportedEntry { key, msgpack, ttl_ms, writer, written_ms } = entry;
+        let ExportedEntry { key, msgpack, ttl_ms, writer, written_ms, .. } = entry;
         let value = serde_json::value::to_raw_value(&msgpack.0)?;
-        let is_exact = value_from_json(value.get()).is_ok_and(|restored| restored == msgpack.0);
-        let msgpack = (!is_exact || read_items(&msgpack.0, has_fragile_number)).then_some(msgpack);
+        let msgpack = msgpack.unless_restored_by(value.get());
         let entry = Entry {
             key,
             value,
@@ -83,25 +81,6 @@ pub fn write(entries: Vec<ExportedEntry>, now_ms: u64, mut out: impl Write) -> i
     }
     out.write_all(b"]}\n")?;
     out.flush()
-}
-
-/// Whether a program that reads every number as a double could write another value back. It would
-/// round a large integer, and turn `1.0` into `1`.
-fn has_fragile_number(mut items: Items<'_>) -> bool {
-    const LARGEST_SAFE_INTEGER: u64 = (1 << 53) - 1;
-    let mut left = 1_u64;
-    while left > 0 {
-        left -= 1;
-        match items.read() {
-            Item::List(len) => left += u64::from(len),
-            Item::Map(len) => left += 2 * u64::from(len),
-            Item::Signed(number) if number.unsigned_abs() > LARGEST_SAFE_INTEGER => return true,
-            Item::Unsigned(number) if number > LARGEST_SAFE_INTEGER => return true,
-            Item::Double(number) if number.fract() == 0.0 => return true,
-            _ => {}
-        }
-    }
-    false
 }
 
 /// Reads a backup, or explains what is wrong with it and where.
@@ -139,7 +118,8 @@ pub fn parse(text: &[u8], now_ms: u64) -> Result<Contents, String> {
         if age_ms.is_some() && ttl_ms == Some(0) {
             contents.expired += 1;
         } else {
-            contents.entries.push(ImportedEntry { key: entry.key.clone(), msgpack, ttl_ms });
+            let key = entry.key.clone();
+            contents.entries.push(ImportedEntry { key, msgpack, ttl_ms, continued: false });
         }
     }
     Ok(contents)
@@ -198,8 +178,14 @@ mod tests {
 
     fn backup_of(key: &str, bytes: &[u8], ttl_ms: Option<u64>) -> String {
         let msgpack = Encoded(Value::from_msgpack(bytes));
-        let entry =
-            ExportedEntry { key: key.into(), msgpack, ttl_ms, writer: "a".into(), written_ms: 1 };
+        let entry = ExportedEntry {
+            key: key.into(),
+            msgpack,
+            ttl_ms,
+            writer: "a".into(),
+            written_ms: 1,
+            version: None,
+        };
         let mut text = Vec::new();
         write(vec![entry], LISTED_MS, &mut text).unwrap();
         String::from_utf8(text).unwrap()
@@ -263,7 +249,7 @@ mod tests {
         ) {
             let restored = parse(backup_of(&key, &bytes, ttl_ms).as_bytes(), LISTED_MS).unwrap();
             let msgpack = Encoded(Value::from_msgpack(bytes));
-            prop_assert_eq!(restored.entries, [ImportedEntry { key, msgpack, ttl_ms }]);
+            prop_assert_eq!(restored.entries, [ImportedEntry { key, msgpack, ttl_ms, continued: false }]);
         }
     }
 

@@ -3,12 +3,14 @@
 mod backup;
 mod discovery;
 mod filter;
+mod history;
 mod keyring;
 mod link;
 mod members;
 mod scope;
 mod services;
 mod shared;
+mod shared_write;
 mod streams;
 mod values;
 

@@ -3,40 +3,46 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
+use grapevine_cluster::Value;
 use grapevine_embed::{unix_milliseconds, whole_milliseconds};
 
 use super::discovery::shared_view::SharedView;
 use super::scope::{Scope, is_missing};
+use super::shared_write::{self, Condition, Writer, error_reply, failure_of};
+use super::values::Refusal;
 use super::{
-    PART_BYTES, aligned, backup, escaped, note, nothing, print, table_text, values, watch,
+    PART_BYTES, aligned, backup, escaped, history, note, nothing, print, table_text, values, watch,
 };
-use crate::args::{ClientArgs, ControlArgs, SharedCommand, SharedWriteArgs};
+use crate::args::{ClientArgs, ControlArgs, SharedCommand, SharedWriteArgs, ValueArgs};
 use crate::client::{Client, Field, field_of, refused};
 use crate::failure::Failure;
 use crate::input;
 use crate::json_text::Object;
 use crate::plain;
-use crate::protocol::shared::ExportedEntry;
+use crate::protocol::ReplyError;
+use crate::protocol::shared::{Encoded, ExportedEntry, ImportedEntry};
 use crate::table::Cell;
 
 /// The limit for an imported file. The largest backup that `shared export` writes is half of this.
 const MAX_BACKUP_MIB: u64 = 1_024;
+/// In Base64, this much of a value fits on a line of any agent.
+const PIECE_BYTES: usize = 512 << 10;
 
 pub fn run(command: SharedCommand) -> Result<(), Failure> {
     match command {
-        SharedCommand::Set { key, value, ttl, args } => {
-            let ttl_ms = ttl.map(whole_milliseconds);
-            let fields = vec![
-                ("key", key.as_str().into()),
-                ("value", values::read_for(&key, value, args.client.json)?),
-                ("ttl_ms", ttl_ms.into()),
-            ];
-            write("shared_set", fields, &args)
+        SharedCommand::Set { key, value, ttl, if_version, if_absent, args } => {
+            let condition = if if_absent {
+                Some(Condition::Absent)
+            } else {
+                if_version.map(Condition::Version)
+            };
+            set(key, &value, ttl, condition, &args)
         }
         SharedCommand::Get { key, args } => values::get(&args, Scope::Shared, &key, None),
-        SharedCommand::Delete { key, args } => delete(&key, args),
+        SharedCommand::Delete { key, if_version, args } => delete(key, if_version, &args),
+        SharedCommand::History { key, client } => history::run(&key, &client),
         SharedCommand::Import { file, args } => import(&file, &args),
         SharedCommand::Export { prefix, allow_stale, agent } => {
             export(&prefix.unwrap_or_default(), allow_stale, &agent)
@@ -46,73 +52,58 @@ pub fn run(command: SharedCommand) -> Result<(), Failure> {
     }
 }
 
-fn delete(key: &str, mut args: SharedWriteArgs) -> Result<(), Failure> {
-    let mut client = Client::connect(args.client.agent.control.as_deref())?;
-    let start = Instant::now();
-    client.allow(args.timeout)?;
-    let fields = [("key", key.into()), ("timeout_ms", whole_milliseconds(args.timeout).into())];
-    if is_missing(&client.exchange("shared_get", &fields)?)
-        && let Some(error) = Scope::Shared.explain_delete(&mut client, key)
-    {
-        return print(&args.client, error, refused, nothing);
-    }
-    // Delete even a missing key, because an earlier write may still be on its way.
-    args.timeout = args.timeout.saturating_sub(start.elapsed());
-    let reply = write_and_wait(client, "shared_delete", vec![("key", key.into())], &args)?;
-    print(&args.client, reply, refused, nothing)
-}
-
-fn write(name: &str, fields: Vec<(&str, Field)>, args: &SharedWriteArgs) -> Result<(), Failure> {
-    let client = Client::connect(args.client.agent.control.as_deref())?;
-    print(&args.client, write_and_wait(client, name, fields, args)?, refused, nothing)
-}
-
-fn write_and_wait(
-    mut client: Client,
-    name: &str,
-    mut fields: Vec<(&str, Field)>,
+fn set(
+    key: String,
+    value: &ValueArgs,
+    ttl: Option<Duration>,
+    condition: Option<Condition>,
     args: &SharedWriteArgs,
-) -> Result<Object, Failure> {
-    fields.push(("wait", (!args.no_wait).into()));
-    fields.push(("timeout_ms", whole_milliseconds(args.timeout).into()));
-    client.allow(args.timeout)?;
-    client.exchange(name, &fields)
+) -> Result<(), Failure> {
+    values::check_is_one_entry(&key, value)?;
+    let value = match values::given(value) {
+        Ok(value) => Field::of(&value),
+        Err(Refusal::TooLarge(error)) => return refuse(args, error),
+        Err(Refusal::Other(failure)) => return refuse_input(args, failure),
+    };
+    let fields =
+        vec![("key", key.into()), ("value", value), ("ttl_ms", ttl.map(whole_milliseconds).into())];
+    let reply = shared_write::run(args, condition, |writer| writer.write("shared_set", fields));
+    print(&args.client, reply, failure_of, nothing)
+}
+
+fn delete(key: String, if_version: Option<String>, args: &SharedWriteArgs) -> Result<(), Failure> {
+    // With a condition, a missing key is a conflict.
+    let explains_missing_key = if_version.is_none();
+    let reply = shared_write::run(args, if_version.map(Condition::Version), move |writer| {
+        let fields = [("key", key.as_str().into()), writer.timeout_field()];
+        if explains_missing_key
+            && is_missing(&writer.client.exchange("shared_get", &fields)?)
+            && let Some(refusal) = Scope::Shared.explain_delete(&mut writer.client, &key)
+        {
+            return Ok(refusal);
+        }
+        // Delete even a missing key, because an earlier write may still be on its way.
+        writer.write("shared_delete", vec![("key", key.into())])
+    });
+    print(&args.client, reply, failure_of, nothing)
 }
 
 fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
-    let backup::Contents { entries, expired, unknown_fields } = read_backup(file)?;
+    let backup::Contents { entries, expired, unknown_fields } = match read_backup(file) {
+        Ok(contents) => contents,
+        Err(failure) => return refuse_input(args, failure),
+    };
     for field in unknown_fields {
         note(&format!("ignoring the field `{field}`, which is misspelled or from a later version"));
     }
-    let mut client = Client::connect(args.client.agent.control.as_deref())?;
-    let mut offset = 0;
-    let mut part = Vec::new();
-    let mut part_bytes = 0;
-    for (index, entry) in entries.iter().enumerate() {
-        let entry = serde_json::to_string(entry).map_err(Failure::failed)?;
-        let bytes = entry.len();
-        if part_bytes + bytes > PART_BYTES {
-            let full = std::mem::take(&mut part);
-            let fields =
-                [("entries", Field::list(&full)), ("offset", offset.into()), ("more", true.into())];
-            let reply = client.exchange("shared_import", &fields)?;
-            if reply.has("error") {
-                return print(&args.client, reply, refused, nothing);
-            }
-            offset = index;
-            part_bytes = 0;
-        }
-        part.push(entry);
-        part_bytes += bytes;
-    }
-    let fields = vec![("entries", Field::list(&part)), ("offset", offset.into())];
-    let mut reply = write_and_wait(client, "shared_import", fields, args)?;
+    let count = entries.len();
+    let mut reply = shared_write::run(args, None, |writer| send_entries(writer, entries));
     if !reply.has("error") {
-        reply.insert("imported", entries.len().to_string());
+        reply.insert("imported", count.to_string());
         reply.insert("skipped", expired.to_string());
     }
-    let noun = if entries.len() == 1 { "key" } else { "keys" };
-    let mut summary = format!("imported {} {noun}", entries.len());
+    let noun = if count == 1 { "key" } else { "keys" };
+    let mut summary = format!("imported {count} {noun}");
     if expired > 0 {
         summary += &format!(", and skipped {expired} that expired after the backup");
     }
@@ -122,9 +113,62 @@ fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
             "the keys were imported, but no other member has all of them yet; check that another \
              member is reachable, or allow more time with --timeout",
         ),
-        _ => refused(error),
+        _ => failure_of(error),
     };
     print(&args.client, reply, failure, |_| vec![summary])
+}
+
+/// Sends an import in parts, and returns the last reply.
+fn send_entries(writer: &mut Writer, entries: Vec<ImportedEntry>) -> Result<Object, Failure> {
+    let piece_bytes = if writer.has_shared_edits { PIECE_BYTES } else { usize::MAX };
+    let mut offset = 0;
+    let mut part = Vec::new();
+    let mut part_bytes = 0;
+    for entry in entries.into_iter().flat_map(|entry| pieces(entry, piece_bytes)) {
+        let entry = serde_json::to_string(&entry).map_err(Failure::failed)?;
+        if part_bytes + entry.len() > PART_BYTES {
+            let fields =
+                [("entries", Field::list(&part)), ("offset", offset.into()), ("more", true.into())];
+            let reply = writer.client.exchange("shared_import", &fields)?;
+            if reply.has("error") {
+                return Ok(reply);
+            }
+            offset += part.len();
+            part.clear();
+            part_bytes = 0;
+        }
+        part_bytes += entry.len();
+        part.push(entry);
+    }
+    writer.write("shared_import", vec![("entries", Field::list(&part)), ("offset", offset.into())])
+}
+
+/// Splits an entry if its value is longer than this.
+fn pieces(entry: ImportedEntry, max_bytes: usize) -> Vec<ImportedEntry> {
+    let bytes = entry.msgpack.0.as_msgpack();
+    if bytes.len() <= max_bytes {
+        return vec![entry];
+    }
+    let count = bytes.len().div_ceil(max_bytes);
+    let piece = |(index, piece): (usize, &[u8])| ImportedEntry {
+        key: entry.key.clone(),
+        msgpack: Encoded(Value::from_msgpack(piece)),
+        ttl_ms: entry.ttl_ms,
+        continued: index + 1 < count,
+    };
+    bytes.chunks(max_bytes).enumerate().map(piece).collect()
+}
+
+/// Reports a value or a file that cannot be read.
+fn refuse_input(args: &SharedWriteArgs, failure: Failure) -> Result<(), Failure> {
+    match failure {
+        Failure::Failed(text) => refuse(args, ReplyError::new("bad_request", text)),
+        other => Err(other),
+    }
+}
+
+fn refuse(args: &SharedWriteArgs, error: ReplyError) -> Result<(), Failure> {
+    print(&args.client, error_reply(&error.unwritten()), failure_of, nothing)
 }
 
 fn read_backup(file: &Path) -> Result<backup::Contents, Failure> {

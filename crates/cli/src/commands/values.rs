@@ -32,7 +32,7 @@ const READ_AS_JSON: &str = "the input was read as JSON, without its formatting; 
                             exactly, add --raw";
 
 /// Why the user's value is refused.
-enum Refusal {
+pub enum Refusal {
     /// The agent would refuse it with this error.
     TooLarge(ReplyError),
     Other(Failure),
@@ -70,8 +70,14 @@ pub fn read(args: ValueArgs, prints_json: bool) -> Result<Field, Failure> {
     }
 }
 
-/// Reads the value for a key, unless the two arguments look like `a=1 b=2`.
+/// Reads the value for a key.
 pub fn read_for(key: &str, args: ValueArgs, prints_json: bool) -> Result<Field, Failure> {
+    check_is_one_entry(key, &args)?;
+    read(args, prints_json)
+}
+
+/// Fails if the two arguments look like `a=1 b=2`.
+pub fn check_is_one_entry(key: &str, args: &ValueArgs) -> Result<(), Failure> {
     // Base64 ends with `=`.
     let is_entry = |text: &str| {
         text.starts_with(char::is_alphanumeric) && text.trim_end_matches('=').contains('=')
@@ -83,7 +89,7 @@ pub fn read_for(key: &str, args: ValueArgs, prints_json: bool) -> Result<Field, 
                 .to_owned(),
         ));
     }
-    read(args, prints_json)
+    Ok(())
 }
 
 /// Prints the value of a key.
@@ -105,7 +111,8 @@ pub fn get(args: &GetArgs, scope: Scope, key: &str, peer: Option<&str>) -> Resul
     Ok(out.flush()?)
 }
 
-fn given(args: &ValueArgs) -> Result<Value, Refusal> {
+/// Returns the value that the user has given.
+pub fn given(args: &ValueArgs) -> Result<Value, Refusal> {
     match (args.value.as_str(), args.raw) {
         ("-", true) => exact(&standard_input()?),
         ("-", false) => piped(&standard_input()?),

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine_cluster::support::{KeyHistory, hide_keys, hide_value};
+use grapevine_cluster::support::{hide_keys, hide_value};
 use grapevine_cluster::{
     Entry, Error, Event, Health, Key, Member, Name, Node, PeerAddr, SharedEntry, Value,
 };
@@ -26,8 +26,12 @@ use services::{SERVICE_EVENTS, ServiceLine};
 /// The states in which members are listed.
 pub const STATES: [&str; 4] = ["joining", "alive", "failed", "left"];
 
+/// The feature of an agent that has conditions, notes, deadlines and a history for shared keys, and
+/// imports values in pieces.
+pub const SHARED_EDITS: &str = "shared_edits";
+
 /// What `health` lists for clients, because an agent refuses a request with a field that it lacks.
-pub const FEATURES: &[&str] = &["shared_edits"];
+pub const FEATURES: &[&str] = &[SHARED_EDITS];
 
 /// The time that clients have to reconnect to a new agent, and to offer their patterns again.
 pub const RESTORE_TIME: Duration = Duration::from_secs(1);
@@ -61,7 +65,7 @@ pub struct ReplyError {
     /// Additional data from the handler.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub details: Option<Box<serde_json::Value>>,
-    /// Whether a call failed before any action was run.
+    /// Whether a call failed before any action was run, or a shared write before it was made.
     #[serde(flatten, serialize_with = "serialize_not_run")]
     pub not_run: bool,
 }
@@ -85,6 +89,15 @@ impl ReplyError {
     /// The error for a request that the agent has no capacity for.
     pub fn overloaded(message: impl Into<String>) -> ReplyError {
         ReplyError { not_run: true, ..ReplyError::new("overloaded", message) }
+    }
+
+    /// Marks an error from before a shared write, and says so in words.
+    pub fn unwritten(mut self) -> ReplyError {
+        // Some errors already say that nothing was written or imported.
+        if !self.message.starts_with("nothing was ") {
+            self.message.insert_str(0, "nothing was written: ");
+        }
+        ReplyError { not_run: true, ..self }
     }
 
     pub fn no_thread(error: &std::io::Error) -> ReplyError {
@@ -137,7 +150,10 @@ pub enum Reply {
         #[serde(skip_serializing_if = "Option::is_none")]
         version: Option<String>,
     },
-    History(KeyHistory),
+    History {
+        since_ms: u64,
+        changes: Vec<shared::PastLine>,
+    },
     SharedEntries {
         entries: Vec<SharedEntry>,
     },

@@ -70,7 +70,6 @@ fn bad_file_changes_nothing_and_the_error_names_the_place() {
         (second(json!({"key": "b", "value": 2, "msgpack": "AQ=="})), "(`b`): `value` doesn't"),
         (second(json!({"key": "b", "value": 1, "msgpack": "?"})), "Base64 at line 1"),
         (second(json!({"key": "b".repeat(300), "value": 1})), "entry 2 (`bbb"),
-        (second(json!({"key": "b", "value": "x".repeat(70_000)})), "entry 2 (`b`): the encoded"),
         (file_with(11, &"x".repeat(40_000)), "11 keys (440067 bytes"),
     ] {
         let error = import(&agent, &text, &[]).failed();
@@ -95,6 +94,21 @@ fn import_with_a_missing_part_changes_nothing() {
     assert!(exported(&agent, "key").is_empty());
     talk.done(part("b", 1, false));
     assert_eq!(exported(&agent, "key"), ["a", "b"]);
+}
+
+#[test]
+fn value_beyond_the_limits_for_values_and_lines_is_imported() {
+    let agent = Agent::start(&["--service-message-bytes", "1024"]);
+    let value = String::from_iter((0..300_000).map(|n| format!("{n},")));
+    import(&agent, &file_with(2, &value), &[]).done();
+    assert!(agent.run(&["shared", "get", "k/1", "--raw"]).done() == value);
+
+    let mut talk = agent.connect();
+    let piece = json!({"key": "a", "msgpack": "oQ==", "continued": true});
+    for entries in [json!([piece]), json!([piece, {"key": "b", "msgpack": "eA=="}])] {
+        talk.refused("bad_request", json!({"do": "shared_import", "entries": entries}));
+    }
+    assert_eq!(exported(&agent, "key"), ["k/0", "k/1"]);
 }
 
 #[test]

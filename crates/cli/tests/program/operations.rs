@@ -1,4 +1,4 @@
-//! Runs the operations and handlers in `tests/front_ends.json` through the library and the CLI.
+//! Runs the operations, conditions and handlers in `tests/front_ends.json` through the library and the CLI.
 
 use std::thread;
 use std::time::Duration;
@@ -26,6 +26,9 @@ struct Row {
     error: Option<String>,
     says: String,
     not_run: bool,
+    if_version: Option<String>,
+    if_absent: bool,
+    after: Value,
 }
 
 #[derive(Debug, PartialEq)]
@@ -55,6 +58,43 @@ fn the_cli_agrees_with_the_other_front_ends() {
     let agent = Agent::start(&["--seed", NOBODY]);
     let control = agent.control.to_str().unwrap();
     check_operations(|row| in_cli(control, row), |seed| drop(agent.run(&["join", seed]).done()));
+}
+
+#[test]
+fn conditions_in_the_library_agree_with_the_other_front_ends() {
+    let service = start(&[]);
+    let shared = service.node().shared();
+    let read = || json!(shared.entry("k"));
+    check_conditions(read, |row, version| {
+        let mut edit = shared.edit("k");
+        if let Some(version) = version {
+            edit = edit.if_version(version);
+        }
+        if row.if_absent {
+            edit = edit.if_absent();
+        }
+        let write = if row.name == "shared_set" { edit.set(&row.value) } else { edit.delete() };
+        write.err().map(|error| error.code().to_owned())
+    });
+}
+
+#[test]
+fn conditions_in_the_cli_agree_with_the_other_front_ends() {
+    let agent = Agent::start(&[]);
+    let read =
+        || serde_json::from_slice(&agent.run(&["shared", "get", "k", "--json"]).out).unwrap();
+    check_conditions(read, |row, version| {
+        let value = row.value.to_string();
+        let mut args = Vec::from_iter(row.name.split('_').chain(["k", "--json"]));
+        args.extend((!row.value.is_null()).then_some(&*value));
+        args.extend(version.into_iter().flat_map(|version| ["--if-version", version]));
+        args.extend(row.if_absent.then_some("--if-absent"));
+        let ended = agent.run(&args);
+        let reply: Value = serde_json::from_slice(&ended.out).expect(&ended.err);
+        let is_refused = reply["error"]["not_run"] == true;
+        assert_eq!(ended.status, Some(if is_refused { 3 } else { 0 }), "{ended:?}");
+        reply["error"]["code"].as_str().map(str::to_owned)
+    });
 }
 
 #[test]
@@ -118,6 +158,29 @@ fn check_operations(perform: impl Fn(&Row) -> Result<Value, Code> + Sync, join: 
     });
     for row in rows("operations") {
         check(row);
+    }
+}
+
+/// `read` returns the key's entry, and `write` the code of its error.
+fn check_conditions(
+    read: impl Fn() -> Value,
+    write: impl Fn(&Row, Option<&str>) -> Option<String>,
+) {
+    let mut previous = Value::Null;
+    for row in rows("conditions") {
+        let current = read()["version"].take();
+        let version = match row.if_version.as_deref() {
+            Some("current") => current.as_str(),
+            Some("previous") => previous.as_str(),
+            text => text,
+        };
+        assert_eq!(write(&row, version), row.error, "{row:?}");
+        let entry = read();
+        assert_eq!(entry["value"], row.after, "{row:?}");
+        assert_eq!(entry["version"] == current, row.error.is_some(), "{row:?}");
+        if row.error.is_none() {
+            previous = current;
+        }
     }
 }
 

@@ -64,7 +64,7 @@ fn commands_work_on_an_agent_without_peers() {
     let watch = agent.start_command(&["shared", "watch", "a"]);
     assert!(watch.next_line().starts_with("added            a = \"1.10\"  by "));
     agent.run(&["shared", "delete", "a"]).done();
-    assert_eq!(watch.next_line(), "removed          a = \"1.10\"");
+    assert!(watch.next_line().starts_with("removed          a = \"1.10\"  deleted by "));
     assert_eq!(agent.run(&["shared", "get", "a"]).failed(), "there is no shared key `a`");
 
     agent.run(&["shared", "set", "a", "null", "--ttl", "1h"]).done();
@@ -72,7 +72,7 @@ fn commands_work_on_an_agent_without_peers() {
     for set in [&["shared", "set"][..], &["set"]] {
         agent.run(&[set, &["a", "1", "--ttl", "0s"]].concat()).done();
     }
-    assert_eq!(watch.next_line(), "removed          a = null");
+    assert!(watch.next_line().starts_with("removed          a = null  "));
     agent.run(&["get", "a"]).failed();
     for args in [&["set", "", "1"][..], &["get", ""], &["delete", ""]] {
         assert!(agent.run(&[&["shared"], args].concat()).refused().contains("the key is empty"));
@@ -94,7 +94,9 @@ fn entry_names_its_writer_and_time() {
     assert_eq!(reader.run(&["shared", "list"]).done(), format!("k  1  by deploy at {time}\n"));
     let list = reader.run(&["shared", "list", "--json"]).done();
     let list: serde_json::Value = serde_json::from_str(&list).unwrap();
-    assert_eq!(list, json!({"ok": true, "entries": [entry]}));
+    let listed =
+        json!({"key": "k", "value": 1, "writer": "deploy", "written_ms": entry["written_ms"]});
+    assert_eq!(list, json!({"ok": true, "entries": [listed]}));
 }
 
 #[test]

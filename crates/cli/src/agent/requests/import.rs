@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
-use grapevine_cluster::{Error, SharedKeys, SharedWrite};
+use grapevine_cluster::{Error, SharedKeys, SharedWrite, Value};
 use serde::Deserialize;
 
 use crate::agent::state::quota::{Client, Quota, Share};
+use crate::agent::state::write_log::Lifetime;
 use crate::protocol::ReplyError;
-use crate::protocol::shared::ImportedEntry;
+use crate::protocol::shared::{Encoded, ImportedEntry};
 
 /// The fields of `shared_import`.
 #[derive(Deserialize)]
@@ -66,7 +67,7 @@ impl PendingImport {
             *self = pending;
             return Ok(None);
         }
-        Ok(Some(Import { entries: pending.entries, ..part }))
+        Ok(Some(Import { entries: join_pieces(pending.entries)?, ..part }))
     }
 }
 
@@ -76,8 +77,11 @@ impl Import {
         self.data_bytes() + 128 * (self.entries.len() + 1)
     }
 
-    pub fn keys(&self) -> impl Iterator<Item = &str> {
-        self.entries.iter().map(|entry| entry.key.as_str())
+    pub fn keys(&self) -> impl Iterator<Item = (&str, Lifetime)> {
+        self.entries.iter().map(|entry| {
+            let lifetime = entry.ttl_ms.map_or(Lifetime::Lasting, |_| Lifetime::Fleeting);
+            (entry.key.as_str(), lifetime)
+        })
     }
 
     /// Writes all entries, or none.
@@ -121,4 +125,26 @@ impl Import {
     fn data_bytes(&self) -> usize {
         self.entries.iter().map(|entry| entry.key.len() + entry.msgpack.0.as_msgpack().len()).sum()
     }
+}
+
+/// Puts the values together that were too long for a line.
+fn join_pieces(pieces: Vec<ImportedEntry>) -> Result<Vec<ImportedEntry>, ReplyError> {
+    let mut entries = Vec::with_capacity(pieces.len());
+    let mut pieces = pieces.into_iter();
+    while let Some(mut entry) = pieces.next() {
+        if entry.continued {
+            let mut bytes = entry.msgpack.0.as_msgpack().to_vec();
+            while entry.continued {
+                entry = pieces.next().filter(|next| next.key == entry.key).ok_or_else(|| {
+                    let text = "shared_import: an entry with `continued` must be followed by one \
+                                with the same key";
+                    ReplyError::new("bad_request", text)
+                })?;
+                bytes.extend_from_slice(entry.msgpack.0.as_msgpack());
+            }
+            entry.msgpack = Encoded(Value::from_msgpack(bytes));
+        }
+        entries.push(entry);
+    }
+    Ok(entries)
 }

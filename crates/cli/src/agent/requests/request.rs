@@ -102,6 +102,8 @@ pub struct RequestLine {
     pub id: Box<RawValue>,
     /// Whether the line is meant to make a call.
     pub is_call: bool,
+    /// Whether it is meant to write shared keys.
+    pub is_shared_write: bool,
     /// The call that a `reply` is for.
     pub replies_to: Option<u64>,
     pub request: Result<Request, ReplyError>,
@@ -264,6 +266,10 @@ impl<'a> Unparsed<'a> {
         matches!(self.kind, Ok(Kind::Act | Kind::ActAll | Kind::TellAll))
     }
 
+    fn is_shared_write(&self) -> bool {
+        matches!(self.kind, Ok(Kind::SharedSet | Kind::SharedDelete | Kind::SharedImport))
+    }
+
     /// The code that the request would get if it were too large, but just fit into a line.
     fn code_if_too_long(&self) -> &'static str {
         match self.kind {
@@ -296,15 +302,17 @@ impl<'a> Unparsed<'a> {
 
     fn parse(self, bytes: usize) -> RequestLine {
         let is_call = self.is_call();
+        let is_shared_write = self.is_shared_write();
         let Unparsed { id, kind, replies_to, fields } = self;
         let request = kind.and_then(|kind| Request::parse(kind, fields));
-        RequestLine { id, is_call, replies_to, request, bytes }
+        RequestLine { id, is_call, is_shared_write, replies_to, request, bytes }
     }
 
     fn refuse(self, problem: ReplyError) -> RequestLine {
         let is_call = self.is_call();
+        let is_shared_write = self.is_shared_write();
         let Unparsed { id, replies_to, .. } = self;
-        RequestLine { id, is_call, replies_to, request: Err(problem), bytes: 0 }
+        RequestLine { id, is_call, is_shared_write, replies_to, request: Err(problem), bytes: 0 }
     }
 }
 

@@ -14,10 +14,12 @@ use serde_json::value::RawValue;
 
 use crate::agent::requests::import::Import;
 use crate::agent::requests::joining::{WhenJoined, wait_time};
-use crate::agent::requests::order::{Lane, Order};
+use crate::agent::requests::order::{Lane, Order, Ticket};
+use crate::agent::requests::requester::Requester;
 use crate::agent::requests::waits::Wait;
 use crate::agent::running::Agent;
 use crate::agent::state::quota::Client;
+use crate::agent::state::write_log::Lifetime;
 use crate::protocol::{Reply, ReplyError};
 
 const BACKUP_ADVICE: &str = "make the backup on another host or, if this is the last one, pass \
@@ -38,6 +40,13 @@ pub struct Task {
 pub enum Attempt {
     Done(Reply),
     HasToWait(Task),
+}
+
+/// The result of [`Task::start`].
+pub struct Started {
+    /// What is left to do on another thread.
+    pub wait: Wait,
+    pub has_written: bool,
 }
 
 enum Operation {
@@ -202,6 +211,9 @@ impl Task {
 
     /// Carries out the request if that takes no waiting.
     pub fn attempt(self, agent: &Agent, order: &Order) -> Result<Attempt, ReplyError> {
+        if let Some(terms) = self.operation.terms() {
+            terms.check_deadline()?;
+        }
         if self.lane() == Lane::Keys
             && let Some(error) = offline_error(agent)
         {
@@ -242,8 +254,8 @@ impl Task {
     }
 
     /// Carries out a write that only has to wait for a copy, and otherwise reserves a place in the
-    /// order. Returns what is left to do on another thread.
-    pub fn start(self, agent: &Agent, order: &Arc<Order>) -> Result<Wait, ReplyError> {
+    /// order.
+    pub fn start(self, agent: &Agent, order: &Arc<Order>) -> Result<Started, ReplyError> {
         let lane = self.lane();
         let can_start = self.awaits_copy && order.is_clear(lane) && agent.has_joined();
         let Task { operation, timeout, awaits_copy, .. } = self;
@@ -254,17 +266,19 @@ impl Task {
                 Progress::Written(write) => {
                     if awaits_copy {
                         let left = deadline.saturating_duration_since(Instant::now());
-                        write.wait_replicated_unless(left, &|| client.is_gone())?;
+                        write
+                            .wait_replicated_unless(left, &|| client.is_gone())
+                            .map_err(|error| ReplyError { not_run: false, ..error.into() })?;
                     }
                     Ok(written(&write))
                 }
             })
         };
         if can_start {
-            return operation.apply(agent).map(finish);
+            return Ok(Started { wait: finish(operation.apply(agent)?), has_written: true });
         }
         let ticket = order.ticket(lane);
-        Ok(Box::new(move |agent, client| {
+        let wait: Wait = Box::new(move |agent, client| {
             if let Operation::Publish { topic, value } = &operation {
                 client.wait_for_join(agent, client.time_left(timeout))?;
                 ticket.wait_for_turn(deadline)?;
@@ -272,15 +286,13 @@ impl Task {
                 topic.publish_timeout(value.clone(), left)?;
                 return Ok(Reply::Done {});
             }
-            client.wait_for_shared_keys(agent, client.time_left(timeout))?;
-            if let Some(error) = offline_error(agent) {
-                return operation.answer_offline(agent, error);
-            }
-            ticket.wait_for_turn(deadline)?;
-            let outcome = operation.apply(agent)?;
-            drop(ticket);
+            let is_write = operation.terms().is_some();
+            let outcome = operation
+                .apply_in_turn(agent, client, ticket, timeout)
+                .map_err(|problem| if is_write { problem.unwritten() } else { problem })?;
             finish(outcome)(agent, client)
-        }))
+        });
+        Ok(Started { wait, has_written: false })
     }
 }
 
@@ -289,15 +301,27 @@ impl Terms {
         self.if_version.iter().chain(&self.note).map(String::len).sum()
     }
 
-    /// A timeout would only start now, even if the request has sat waiting for a paused agent.
+    /// The time until the deadline. A timeout would only start once the agent reads the request,
+    /// however long the agent was paused before.
+    fn time_left(&self) -> Duration {
+        let now_ms = unix_milliseconds(SystemTime::now());
+        let left = |deadline: u64| Duration::from_millis(deadline.saturating_sub(now_ms));
+        self.deadline_ms.map_or(Duration::MAX, left)
+    }
+
     fn check_deadline(&self) -> Result<(), ReplyError> {
-        if self.deadline_ms.is_some_and(|deadline| deadline <= unix_milliseconds(SystemTime::now()))
-        {
-            let text = "nothing was written, because the deadline passed before the agent got to \
-                        the request; check whether its process was suspended";
-            return Err(ReplyError { not_run: true, ..ReplyError::new("timed_out", text) });
+        if self.time_left().is_zero() {
+            let text = "the deadline passed before the agent got to the request; check whether its \
+                        process was suspended";
+            return Err(ReplyError::new("timed_out", text));
         }
         Ok(())
+    }
+
+    fn log(&self, agent: &Agent, verb: &'static str, key: &str, lifetime: Lifetime) {
+        if let Some(log) = &agent.write_log {
+            log.record(self.by, verb, key, lifetime, self.note.as_deref());
+        }
     }
 
     fn edit<'a>(
@@ -324,6 +348,16 @@ fn written(write: &SharedWrite) -> Reply {
     Reply::SharedVersion { version: write.version().map(str::to_owned) }
 }
 
+/// The lifetime of the value that a write is about to replace. Only the log needs it.
+fn logged_lifetime(agent: &Agent, key: &str) -> Lifetime {
+    let entry = agent.write_log.as_ref().and_then(|_| agent.shared.entry(key));
+    if entry.is_some_and(|entry| entry.ttl.is_none()) {
+        Lifetime::Lasting
+    } else {
+        Lifetime::Fleeting
+    }
+}
+
 /// The reason why the agent hasn't joined, if it has fallen back on its saved keys.
 fn offline_error(agent: &Agent) -> Option<Error> {
     if agent.has_joined() {
@@ -334,6 +368,34 @@ fn offline_error(agent: &Agent) -> Option<Error> {
 }
 
 impl Operation {
+    /// Only writes have terms.
+    fn terms(&self) -> Option<&Terms> {
+        match self {
+            Operation::Set { terms, .. }
+            | Operation::Delete { terms, .. }
+            | Operation::Import { terms, .. } => Some(terms),
+            _ => None,
+        }
+    }
+
+    /// Waits for the join and for earlier requests, but not beyond the deadline of a write.
+    fn apply_in_turn(
+        self,
+        agent: &Agent,
+        client: &Requester,
+        ticket: Ticket,
+        timeout: Duration,
+    ) -> Result<Progress, ReplyError> {
+        let patience = self.terms().map_or(timeout, |terms| terms.time_left().min(timeout));
+        let deadline = Instant::now() + patience;
+        client.wait_for_shared_keys(agent, client.time_left(timeout).min(patience))?;
+        if let Some(error) = offline_error(agent) {
+            return self.answer_offline(agent, error).map(Progress::Done);
+        }
+        ticket.wait_for_turn(deadline)?;
+        self.apply(agent)
+    }
+
     /// The order doesn't matter here, because nothing can be written.
     fn answer_offline(self, agent: &Agent, not_joined: Error) -> Result<Reply, ReplyError> {
         match self {
@@ -354,28 +416,26 @@ impl Operation {
 
     fn apply(self, agent: &Agent) -> Result<Progress, ReplyError> {
         let shared = &agent.shared;
-        let record = |by, verb, key: &str| {
-            if let Some(log) = &agent.write_log {
-                log.record(by, verb, key);
-            }
-        };
         Ok(match self {
             Operation::Set { key, value, ttl, terms } => {
+                let lifetime =
+                    if ttl.is_none() { Lifetime::Lasting } else { logged_lifetime(agent, &key) };
                 let write =
                     terms.edit(shared, &key)?.set_with(value, SetOptions::new().ttl(ttl))?;
-                record(terms.by, "set", &key);
+                terms.log(agent, "set", &key, lifetime);
                 Progress::Written(write)
             }
             Operation::Delete { key, terms } => {
+                let lifetime = logged_lifetime(agent, &key);
                 let write = terms.edit(shared, &key)?.delete()?;
-                record(terms.by, "deleted", &key);
+                terms.log(agent, "deleted", &key, lifetime);
                 Progress::Written(write)
             }
             Operation::Import { import, terms } => {
                 terms.check_deadline()?;
                 let write = import.write(shared, terms.note.as_deref())?;
-                for key in import.keys() {
-                    record(terms.by, "imported", key);
+                for (key, lifetime) in import.keys() {
+                    terms.log(agent, "imported", key, lifetime);
                 }
                 Progress::Written(write)
             }
@@ -385,7 +445,11 @@ impl Operation {
                 Progress::Done(Reply::SharedEntry(shared.entry(&key).ok_or_else(missing)?))
             }
             Operation::History { key } => {
-                Progress::Done(Reply::History(shared.history(&key).ok_or(Error::Stopped)?))
+                let history = shared.history(&key).ok_or(Error::Stopped)?;
+                Progress::Done(Reply::History {
+                    since_ms: unix_milliseconds(history.since),
+                    changes: history.changes.into_iter().map(Into::into).collect(),
+                })
             }
             Operation::Export { prefix, is_backup } => {
                 let entries = shared.list(&prefix).into_iter().map(Into::into).collect();

@@ -180,7 +180,7 @@ fn watch<E: Watched + Send + 'static>(
         if agent.node.ensure_running().is_err() {
             return Ok(());
         }
-        writer.write_all(known.catch_up(&watch))?;
+        writer.write_all(known.catch_up(&watch, &agent.shared))?;
         write_synced(&watch, client, writer)
     }))
 }

@@ -22,6 +22,8 @@ pub enum Outcome {
     Wait(Wait),
     /// A thread is already working on the request, and will reply.
     Started,
+    /// The request has taken effect, but the agent cannot wait to confirm that.
+    Unconfirmed(ReplyError),
     /// A stream, which replaces the connection's previous one.
     Stream(Stream),
 }

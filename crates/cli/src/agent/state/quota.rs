@@ -77,8 +77,10 @@ pub struct Share {
 }
 
 impl Quotas {
-    pub fn new(max_line_bytes: usize) -> Quotas {
+    pub fn new(max_line_bytes: usize, map_bytes: usize) -> Quotas {
         let bytes = max_line_bytes.saturating_mul(32).max(256 << 20);
+        // One process gets half of this, and may import a full table, which is a quarter of a map.
+        let held = bytes.max(map_bytes);
         Quotas {
             connections: Quota::new("connections", 640, 1),
             calls: Quota::new("calls in progress", 4_096, 1_024),
@@ -86,7 +88,7 @@ impl Quotas {
             waits: Quota::new("waiting requests", 1_024, 256),
             messages: Quota::new("waiting messages", 4_096, 256),
             line_bytes: Quota::new("bytes of unfinished lines", bytes, bytes),
-            held_bytes: Quota::new("bytes of messages and unread results", bytes, bytes),
+            held_bytes: Quota::new("bytes of messages and unread results", held, held),
         }
     }
 }

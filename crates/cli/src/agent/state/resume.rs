@@ -7,14 +7,16 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine_cluster::{Change, Entry, SharedEntry, Watch};
+use grapevine_cluster::support::PastKind;
+use grapevine_cluster::{Change, Entry, SharedEntry, SharedKeys, Watch};
+use grapevine_embed::unix_milliseconds;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use serde_json::Number;
 use serde_json::value::RawValue;
+use serde_json::{Number, json};
 
 use crate::agent::state::quota::Share;
-use crate::json_text;
+use crate::json_text::{self, Object};
 use crate::plain::printable_json;
 use crate::protocol::{ReplyError, line};
 
@@ -135,7 +137,11 @@ impl KnownView {
 
     /// Takes the current entries from a new watch, and returns the lines that bring the client up
     /// to date. Removals come first, as they do in a watch.
-    pub fn catch_up<E: Watched>(mut self, watch: &Watch<E>) -> impl Iterator<Item = String> {
+    pub fn catch_up<E: Watched>(
+        mut self,
+        watch: &Watch<E>,
+        shared: &SharedKeys,
+    ) -> impl Iterator<Item = String> {
         let mut changes = Vec::new();
         // Once nothing is left to remove, the watch can report the other entries itself.
         while !self.entries.is_empty()
@@ -155,8 +161,9 @@ impl KnownView {
             }
         }
         let removals = std::iter::from_fn(move || {
-            let (_, known) = self.entries.pop_first()?;
-            Some(removal_line(&known))
+            let (place, known) = self.entries.pop_first()?;
+            let removal = place.peer.is_none().then(|| missed_removal(shared, &place.key, &known));
+            Some(removal_line(&known, removal.flatten()))
         });
         removals.chain(changes.into_iter().map(change_line))
     }
@@ -182,14 +189,35 @@ pub fn change_line<E: Serialize>(change: Change<E>) -> String {
     line(&ChangeLine { change })
 }
 
+/// Says what has become of a known shared key, as a watch would have, if its tombstone shows that.
+fn missed_removal(shared: &SharedKeys, key: &str, known: &str) -> Option<Object> {
+    let last = shared.history(key)?.changes.pop()?;
+    if last.change == PastKind::Deleted {
+        let written_ms = unix_milliseconds(last.written);
+        let mut removal = Object::from(
+            json!({"cause": "deleted", "writer": last.writer, "written_ms": written_ms}),
+        );
+        if let Some(note) = &last.note {
+            removal.insert("note", json_text::quoted(note));
+        }
+        return Some(removal);
+    }
+    // The tombstone of an expiry keeps the version of the value.
+    let version = json_text::field(known, "version").and_then(json_text::string);
+    let is_known_write =
+        version == Some(last.version) && json_text::field(known, "ttl_ms").is_some();
+    (last.change == PastKind::Expired || is_known_write).then(|| json!({"cause": "expired"}).into())
+}
+
 /// Reports that a known entry is gone.
-fn removal_line(known: &str) -> String {
+fn removal_line(known: &str, removal: Option<Object>) -> String {
     let mut line = r#"{"event":"change","change":"removed""#.to_owned();
     for (name, json) in json_text::fields(known) {
-        if name != "event" && name != "change" {
+        if name != "event" && name != "change" && name != "removal" {
             line.extend([",", &json_text::quoted(&name), ":", json]);
         }
     }
+    line.extend(removal.map(|removal| format!(r#","removal":{removal}"#)));
     printable_json(line + "}") + "\n"
 }
 

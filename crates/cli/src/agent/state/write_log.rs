@@ -12,9 +12,17 @@ const BURST: u32 = 100;
 /// After a burst, this is the time between lines.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Each kind of write has its own budget, so that a busy writer or an import can't hide a deletion.
+/// Each kind of write has its own budget, so that a busy writer or an import can't hide a deletion,
+/// and keys with a TTL can't hide a change to a setting.
 #[derive(Default)]
-pub struct WriteLog(Mutex<BTreeMap<&'static str, Budget>>);
+pub struct WriteLog(Mutex<BTreeMap<(&'static str, Lifetime), Budget>>);
+
+/// Whether a write concerns a value without a TTL.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lifetime {
+    Lasting,
+    Fleeting,
+}
 
 /// A token bucket.
 struct Budget {
@@ -23,19 +31,28 @@ struct Budget {
 }
 
 impl WriteLog {
-    /// `verb` is in the past tense.
-    pub fn record(&self, client: Client, verb: &'static str, key: &str) {
+    /// `verb` is in the past tense. The note still says who the client was once its process is gone.
+    pub fn record(
+        &self,
+        client: Client,
+        verb: &'static str,
+        key: &str,
+        lifetime: Lifetime,
+        note: Option<&str>,
+    ) {
         let now = Instant::now();
         let mut budgets = self.0.lock();
-        if budgets.entry(verb).or_insert(Budget { full_at: now, skipped: 0 }).spend(now) {
+        if budgets.entry((verb, lifetime)).or_insert(Budget { full_at: now, skipped: 0 }).spend(now)
+        {
             drop(budgets);
             self.report_skipped();
-            log::info!("{client} {verb} the shared key {key:?}");
+            let note = note.map(|note| format!(" with the note {note:?}")).unwrap_or_default();
+            log::info!("{client} {verb} the shared key {key:?}{note}");
         }
     }
 
     pub fn report_skipped(&self) {
-        for (verb, budget) in self.0.lock().iter_mut().filter(|(_, it)| it.skipped > 0) {
+        for ((verb, _), budget) in self.0.lock().iter_mut().filter(|(_, it)| it.skipped > 0) {
             let count = std::mem::take(&mut budget.skipped);
             log::info!("clients {verb} {count} more shared keys, which were too many to log");
         }

@@ -11,7 +11,7 @@ use crate::commands::json_of;
 use crate::commands::link::RETRY_PAUSE;
 use crate::commands::scope::Scope;
 use crate::failure::Failure;
-use crate::json_text::Object;
+use crate::json_text::{self, Object};
 use crate::plain::printable_json;
 use crate::protocol::shared::ExportedEntry;
 
@@ -87,12 +87,15 @@ impl SharedView {
     fn update(&mut self, entries: Vec<ExportedEntry>) {
         let mut values = Values::new();
         let mut objects = Vec::new();
-        for ExportedEntry { key, msgpack, writer, written_ms, .. } in entries {
+        for ExportedEntry { key, msgpack, writer, written_ms, version, .. } in entries {
             let value = msgpack.to_json();
             let fields =
                 json!({"key": key, "value": null, "writer": writer, "written_ms": written_ms});
             let mut object = Object::from(fields);
             object.insert("value", &value);
+            if let Some(version) = version {
+                object.insert("version", json_text::quoted(&version));
+            }
             values.insert(key, value);
             objects.push(object.to_string());
         }

@@ -1,0 +1,89 @@
+//! `shared history`: who has changed a shared key, and to what.
+
+use super::{aligned, escaped, heading, print};
+use crate::args::ClientArgs;
+use crate::client::{Client, refused};
+use crate::failure::Failure;
+use crate::json_text::Object;
+use crate::plain::{self, printable_json};
+use crate::table::Cell;
+
+/// Values come last in a row, so they can be longer than in other tables.
+const MAX_VALUE_CHARS: usize = 1_000;
+
+const LOST: &str = "A lost change was replaced by a writer that hadn't seen it.";
+
+pub fn run(key: &str, args: &ClientArgs) -> Result<(), Failure> {
+    let mut client = Client::connect(args.agent.control.as_deref())?;
+    let reply = client.exchange("shared_history", &[("key", key.into())])?;
+    let failure = |error: &Object| match error.get("code").as_str() {
+        Some("unknown_command") => {
+            Failure::failed("the agent is too old to keep a history; upgrade it")
+        }
+        _ => refused(error),
+    };
+    print(args, reply, failure, lines)
+}
+
+fn lines(reply: &Object) -> Vec<String> {
+    let since = plain::time(reply.get("since_ms").as_u64().unwrap_or_default());
+    let changes = Vec::from_iter(reply.objects("changes"));
+    if changes.is_empty() {
+        return vec![format!("This agent has seen no change to the key since {since}.")];
+    }
+    let mut rows = vec![heading(&["TIME", "MEMBER", "CHANGE", "VERSION", "NOTE", "VALUE"], &[])];
+    rows.extend(changes.iter().map(row));
+    let mut lines = aligned(&rows);
+    lines.push(String::new());
+    if changes.iter().any(|change| change.get("lost") == true) {
+        lines.push(LOST.to_owned());
+    }
+    lines.push(format!(
+        "This is what the agent has seen since {since}; earlier changes may be missing."
+    ));
+    lines
+}
+
+fn row(change: &Object) -> Vec<Cell> {
+    let text = |field: &str| change.text(field).as_deref().map_or("-".to_owned(), escaped);
+    let mut kind = text("change");
+    // The other fields would blame the writer of the last value.
+    if kind == "expired" || kind == "removed" {
+        return ["-", "-", &kind].map(Cell::left).to_vec();
+    }
+    if kind == "set" && change.get("has_ttl") == true {
+        kind += " with a TTL";
+    }
+    if change.get("lost") == true {
+        kind += " (lost)";
+    }
+    let time = plain::time(change.get("written_ms").as_u64().unwrap_or_default());
+    let value = change.json("value").map(value_text).unwrap_or_default();
+    [time, text("writer"), kind, text("version"), text("note"), value].map(Cell::left).to_vec()
+}
+
+/// Strings keep their quotes, so that `shared set` would read the same value.
+fn value_text(json: &str) -> String {
+    match json.char_indices().nth(MAX_VALUE_CHARS) {
+        Some((end, _)) => printable_json(json[..end].to_owned()) + "... (shortened; see --json)",
+        None => printable_json(json.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn lost_changes_are_marked_and_expiries_name_nobody() {
+        let change =
+            |kind: &str, lost: bool| json!({"change": kind, "writer": "web", "lost": lost});
+        let changes = [change("set", true), change("set", false), change("expired", false)];
+        let lines = lines(&json!({"since_ms": 1_000, "changes": changes}).into());
+        assert!(lines[1].contains("set (lost)") && !lines[2].contains("lost"), "{lines:?}");
+        assert!(lines[3].ends_with("expired") && !lines[3].contains("web"), "{lines:?}");
+        assert!(lines[5] == LOST && lines[6].contains("1970-01-01T00:00:01Z"), "{lines:?}");
+    }
+}
