@@ -27,7 +27,8 @@ use crate::protocol::STATES;
 #[derive(Debug, Parser)]
 #[command(name = "grapevine", version, propagate_version = true, max_term_width = 110)]
 #[command(
-    after_help = "Exit status: 0 for success, 1 for a failure, 2 for a usage error. Logs go to \
+    after_help = "Exit status: 0 for success, 1 for a failure, 2 for a usage error, 3 if the \
+                  condition of a shared write does not hold. Logs go to \
                   standard error; set RUST_LOG=debug for more detail."
 )]
 pub struct Args {
