@@ -1,11 +1,22 @@
 'use strict'
 // Shared keys and topics. Both reach the agent through the functions in `#access` of their node.
 
-const { checkOptions, checkString, milliseconds, signalOf, unless } = require('./errors')
+const {
+  GrapevineError,
+  checkOptions,
+  checkString,
+  copyOf,
+  milliseconds,
+  refused,
+  signalOf,
+  unless,
+} = require('./errors')
 const { MessageQueue, View } = require('./streams')
 const { Json, jsonOf } = require('./values')
 
-const WRITE_OPTIONS = ['wait', 'timeout', 'signal']
+const WRITE_OPTIONS = ['ifVersion', 'note', 'wait', 'timeout', 'signal']
+// The errors of a write that was made, but not confirmed.
+const UNCONFIRMED = ['not_replicated', 'not_saved']
 
 class SharedKeys {
   #node
@@ -15,15 +26,17 @@ class SharedKeys {
   }
 
   async set(key, value, options = {}) {
-    const { ttl, wait } = checkOptions(options, ['ttl', ...WRITE_OPTIONS])
+    const { ttl, wait } = checkOptions(options, ['ttl', 'ifAbsent', ...WRITE_OPTIONS])
     const copy = new Json(jsonOf(key, value))
-    const fields = { key, value: copy, ttl_ms: milliseconds('ttl', ttl), wait }
-    await this.#node.write('shared_set', fields, options)
+    const fields = { key, value: copy, ttl_ms: milliseconds('ttl', ttl), wait, ...termsOf(options) }
+    const { version } = await this.#node.write('shared_set', fields, options)
+    // A handler that returns this result would fail if it were a string.
+    return { version }
   }
 
   async delete(key, options = {}) {
     const { wait } = checkOptions(options, WRITE_OPTIONS)
-    await this.#node.write('shared_delete', { key, wait }, options)
+    await this.#node.write('shared_delete', { key, wait, ...termsOf(options) }, options)
   }
 
   async get(key, options) {
@@ -58,7 +71,7 @@ class Topic {
   async publish(value, options = {}) {
     checkOptions(options, ['timeout', 'signal'])
     const copy = new Json(jsonOf(`a message to ${this.name}`, value))
-    await this.#node.write('publish', { topic: this.name, value: copy }, options)
+    await this.#node.publish({ topic: this.name, value: copy }, options)
   }
 
   // A subscription has its own connection, so it would race with a `publish` that follows it if
@@ -82,4 +95,43 @@ function entryIn(request) {
   return request.then(({ id, ok, ...entry }) => entry, unless('not_found'))
 }
 
-module.exports = { SharedKeys, Topic, entryIn }
+/** The fields for the condition and the note in the options of a write. */
+function termsOf(options) {
+  const { ifVersion, ifAbsent = false, note } = options
+  if (typeof ifAbsent !== 'boolean') throw new TypeError('ifAbsent must be true or false')
+  if (ifAbsent && ifVersion !== undefined) {
+    throw new TypeError('use ifVersion or ifAbsent, not both')
+  }
+  // Unlike other options, an undefined version isn't ignored, because the write would be unguarded.
+  if (!ifAbsent && 'ifVersion' in options && typeof ifVersion !== 'string') {
+    throw new TypeError(
+      "ifVersion must be a shared entry's version, which is a string; for a key that doesn't " +
+        'exist, use ifAbsent, and if entries have no version, upgrade the agent',
+    )
+  }
+  if (note !== undefined) checkString('note', note)
+  return { if_version: ifVersion, if_absent: ifAbsent || undefined, note }
+}
+
+/** Returns the fields of a write. Throws if the agent is too old for them. */
+function checkSupport(agent, fields) {
+  const hasTerms = (fields.if_version ?? fields.if_absent ?? fields.note) !== undefined
+  if (hasTerms && !agent.hasSharedEdits) {
+    throw refused('bad_request', "the agent doesn't support conditions or notes; upgrade the agent")
+  }
+  return fields
+}
+
+/** The error of a write, with a message that says whether the write was made. */
+function withOutcome(error) {
+  if (!(error instanceof GrapevineError)) return error
+  return Object.assign(copyOf(error), { message: `${error.message} (${outcomeOf(error)})` })
+}
+
+function outcomeOf({ code, notRun }) {
+  if (notRun) return 'the write was not made'
+  if (UNCONFIRMED.includes(code)) return 'the write was made'
+  return 'the write may have been made; read the key to find out'
+}
+
+module.exports = { SharedKeys, Topic, checkSupport, entryIn, withOutcome }

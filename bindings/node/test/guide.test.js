@@ -1,12 +1,12 @@
 'use strict'
-// The guide's job divider, as a user would copy it.
+// The guide's programs, as a user would copy them.
 
 const assert = require('node:assert/strict')
 const { spawn } = require('node:child_process')
 const { readFileSync, writeFileSync } = require('node:fs')
 const { join } = require('node:path')
 const { test } = require('node:test')
-const { collect, defer, folder, start, until } = require('./support')
+const { attach, collect, defer, folder, start, startAgent, until } = require('./support')
 
 test('the poller takes its share, and all jobs once it is alone', async (t) => {
   const guide = readFileSync(join(__dirname, '../README.md'), 'utf8')
@@ -29,4 +29,16 @@ test('the poller takes its share, and all jobs once it is alone', async (t) => {
   await other.leave()
   await until('it polls every job', () => lastRound().match(/polling/g)?.length === 60)
   assert.equal(poller.exitCode, null)
+})
+
+test('editors that share an agent lose no edit', async (t) => {
+  const guide = readFileSync(join(__dirname, '../README.md'), 'utf8')
+  const [, source] = /### Editing a value safely.*?```js\n(.*?)```/s.exec(guide)
+  const allow = new Function(`return ${source}`)()
+  const { control } = await startAgent(t)
+  const nodes = await Promise.all([1, 2, 3].map(() => attach(t, { control })))
+  const customers = Array.from({ length: 30 }, (_, number) => number)
+  await Promise.all(customers.map((customer) => allow(nodes[customer % 3], customer)))
+  const allowed = await nodes[0].shared.get('flags/beta')
+  assert.deepEqual(allowed.sort((a, b) => a - b), customers)
 })

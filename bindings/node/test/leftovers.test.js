@@ -2,9 +2,9 @@
 // What remains after an operation has failed, a member was replaced, or a program has ended.
 
 const assert = require('node:assert/strict')
-const { execFileSync, spawn } = require('node:child_process')
+const { spawn } = require('node:child_process')
 const { once } = require('node:events')
-const { readFileSync, renameSync } = require('node:fs')
+const { renameSync } = require('node:fs')
 const { join } = require('node:path')
 const { text } = require('node:stream/consumers')
 const { test } = require('node:test')
@@ -12,7 +12,7 @@ const { setImmediate: nextTurn, setTimeout: sleep } = require('node:timers/promi
 const { setFlagsFromString } = require('node:v8')
 const { runInNewContext } = require('node:vm')
 const { View } = require('../streams')
-const { PROGRAM, TIMEOUT_MS, attach, defer, folder, startAgent, until } = require('./support')
+const { PROGRAM, TIMEOUT_MS, attach, defer, folder, freeze, startAgent, until } = require('./support')
 
 // The agent's limit on the waiting requests of a connection.
 const MAX_WAITS = 256
@@ -21,18 +21,6 @@ const NOWHERE = '127.0.0.1:1'
 
 setFlagsFromString('--expose-gc')
 const collectGarbage = runInNewContext('gc')
-
-async function freeze(t, { child }) {
-  const thaw = () => child.kill('SIGCONT')
-  child.kill('SIGSTOP')
-  defer(t, thaw)
-  const state = () =>
-    process.platform === 'linux'
-      ? readFileSync(`/proc/${child.pid}/stat`, 'utf8').split(')')[1]
-      : execFileSync('ps', ['-o', 'stat=', '-p', child.pid])
-  await until('it has stopped', () => state().includes('T'))
-  return thaw
-}
 
 function untilFreed(reference) {
   return until('it is freed', () => {

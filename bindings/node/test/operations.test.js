@@ -28,7 +28,7 @@ async function check(node, row) {
     find_key: () => node.findKey(key).then(values),
     members: () => node.members({ withKeys: [key] }).then(names),
     owners: () => node.owners('job', { withKeys: [key] }).then(names),
-    shared_set: () => node.shared.set(key, value),
+    shared_set: () => node.shared.set(key, value).then(() => {}),
     shared_delete: () => node.shared.delete(key),
     shared_get: () => node.shared.get(key),
     shared_entry: () => node.shared.entry(key).then(pair),
@@ -56,6 +56,31 @@ for (const [kind, open] of Object.entries(KINDS)) {
     const early = table.early_operations.map((row) => check(node, row))
     await Promise.all([...early, node.join(other.addr, { timeout: TIMEOUT_MS })])
     for (const row of table.operations) await check(node, row)
+  })
+}
+
+for (const [kind, open] of Object.entries(KINDS)) {
+  test(`the conditions of a node that was ${kind} agree with the other front ends`, async (t) => {
+    const other = await start(t)
+    const node = await open(t)
+    await node.join(other.addr, { timeout: TIMEOUT_MS })
+    let previous
+    for (const row of table.conditions) {
+      const current = (await node.shared.entry('k'))?.version
+      const options = {}
+      if ('if_version' in row) options.ifVersion = { current, previous }[row.if_version] ?? row.if_version
+      if ('if_absent' in row) options.ifAbsent = row.if_absent
+      const isSet = row.do === 'shared_set'
+      const write = isSet ? node.shared.set('k', row.value, options) : node.shared.delete('k', options)
+      const what = JSON.stringify(row)
+      if (row.error) await assert.rejects(write, { code: row.error, notRun: true }, what)
+      const entry = await node.shared.entry('k')
+      assert.equal(entry?.value ?? null, row.after, what)
+      assert.equal(entry?.version === current, Boolean(row.error), what)
+      if (row.error) continue
+      assert.equal((await write)?.version, entry?.version, what)
+      previous = current
+    }
   })
 }
 

@@ -49,8 +49,8 @@ describe('shared keys and topics', { concurrency: 4 }, () => {
     await started.shared.set('k/b', { port: 80 }, CONFIRMED)
     await started.leave()
     const entries = await attached.shared.list('k/')
-    const { written_ms } = entries[0]
-    assert.deepEqual(entries, [{ key: 'k/b', value: { port: 80 }, writer: 'started', written_ms }])
+    const { written_ms, version } = entries[0]
+    assert.deepEqual(entries, [{ key: 'k/b', value: { port: 80 }, writer: 'started', written_ms, version }])
     assert(Math.abs(Date.now() - written_ms) < 600_000)
     assert.equal(changes[0].writer, 'attached')
     assert.equal(await attached.shared.get('lease'), null)

@@ -2,9 +2,9 @@
 // Test helpers. GRAPEVINE is the path to the binary.
 
 const assert = require('node:assert/strict')
-const { spawn } = require('node:child_process')
+const { execFileSync, spawn } = require('node:child_process')
 const { once } = require('node:events')
-const { mkdtempSync, rmSync } = require('node:fs')
+const { mkdtempSync, readFileSync, rmSync } = require('node:fs')
 const { tmpdir } = require('node:os')
 const { join, resolve } = require('node:path')
 const { createInterface } = require('node:readline')
@@ -65,6 +65,19 @@ async function startAgent(t, { control = join(folder(), 'control'), args = [] } 
   return { ...JSON.parse(value), control, stop, child }
 }
 
+/** Freezes an agent. Resolves to a function that thaws it. */
+async function freeze(t, { child }) {
+  const thaw = () => child.kill('SIGCONT')
+  child.kill('SIGSTOP')
+  defer(t, thaw)
+  const state = () =>
+    process.platform === 'linux'
+      ? readFileSync(`/proc/${child.pid}/stat`, 'utf8').split(')')[1]
+      : execFileSync('ps', ['-o', 'stat=', '-p', child.pid])
+  await until('it has stopped', () => state().includes('T'))
+  return thaw
+}
+
 async function until(what, condition) {
   const deadline = Date.now() + TIMEOUT_MS
   while (!(await condition())) {
@@ -91,4 +104,4 @@ function gate(t) {
   return Object.assign(opened, { open })
 }
 
-module.exports = { PROGRAM, TIMEOUT_MS, attach, collect, defer, folder, gate, start, startAgent, until }
+module.exports = { PROGRAM, TIMEOUT_MS, attach, collect, defer, folder, freeze, gate, start, startAgent, until }

@@ -1,0 +1,184 @@
+'use strict'
+// Deadlines, conditions and notes of shared writes.
+
+const assert = require('node:assert/strict')
+const { once } = require('node:events')
+const { createServer } = require('node:net')
+const { join } = require('node:path')
+const { createInterface } = require('node:readline')
+const { test } = require('node:test')
+const { TIMEOUT_MS, attach, collect, defer, folder, freeze, start, startAgent, until } = require('./support')
+
+const NOT_MADE = { notRun: true, message: /was not made/ }
+const UNKNOWN = { notRun: false, message: /may have been made/ }
+
+/** Waits until the agent has read everything that the node has sent. */
+function caughtUp(node) {
+  return until('the agent answers', () => node.health().catch(() => false))
+}
+
+/** An agent that records shared writes, and lets `answer` choose the reply, if any. */
+async function fakeAgent(t, { features, answer = () => ({}) }) {
+  const agent = { control: join(folder(), 'control'), features, writes: [] }
+  const server = createServer((socket) => {
+    agent.restart = () => once(socket.end(), 'close')
+    createInterface({ input: socket.on('error', () => {}) }).on('line', (line) => {
+      const { id, ...request } = JSON.parse(line)
+      const isWrite = ['shared_set', 'shared_delete'].includes(request.do)
+      if (isWrite) agent.writes.push(request)
+      const health = { peer: 'fake', health: 'alone', features: agent.features }
+      const reply = isWrite ? answer(request) : health
+      if (reply && socket.writable) socket.write(`${JSON.stringify({ id, ...reply })}\n`)
+    })
+  })
+  await once(server.listen(agent.control), 'listening')
+  defer(t, () => server.close())
+  return agent
+}
+
+const WAYS_TO_GIVE_UP = {
+  'its timeout': { patience: TIMEOUT_MS, timeout: 100 },
+  'an outage': { patience: 2000, timeout: Infinity },
+}
+
+for (const [way, { patience, timeout }] of Object.entries(WAYS_TO_GIVE_UP)) {
+  test(`a write that has failed because of ${way} doesn't start when the agent thaws`, async (t) => {
+    t.mock.method(process, 'emitWarning', () => {})
+    const agent = await startAgent(t)
+    const node = await attach(t, { control: agent.control, timeout: patience })
+    await node.shared.set('kept', 1)
+    const thaw = await freeze(t, agent)
+    const writes = [node.shared.set('new', 1, { timeout }), node.shared.delete('kept', { timeout })]
+    await Promise.all(writes.map((write) => assert.rejects(write, { code: 'no_agent', ...UNKNOWN })))
+    thaw()
+    await caughtUp(node)
+    assert.deepEqual((await node.shared.list()).map(({ key }) => key), ['kept'])
+  })
+}
+
+test('a write waits for the join for its whole timeout, unless it is aborted', async (t) => {
+  const outages = t.mock.method(process, 'emitWarning', () => {}).mock
+  const other = await start(t)
+  const { control } = await startAgent(t, { args: ['--seed=127.0.0.1:1'] })
+  const node = await attach(t, { control, timeout: 2000 })
+  const controller = new AbortController()
+  const aborted = node.shared.set('aborted', 1, { timeout: TIMEOUT_MS, signal: controller.signal })
+  const patient = node.shared.set('patient', 1, { timeout: TIMEOUT_MS })
+  await assert.rejects(node.shared.set('hasty', 1, { timeout: 100 }), { code: 'not_joined', ...NOT_MADE })
+  controller.abort()
+  await assert.rejects(aborted, { name: 'AbortError', ...UNKNOWN })
+  await until("the node's patience has run out", () => outages.callCount() > 0)
+  await node.join(other.addr, { timeout: TIMEOUT_MS })
+  await patient
+  assert.deepEqual((await node.shared.list()).map(({ key }) => key), ['patient'])
+})
+
+test('the timeout ends a write although the agent answers other requests', async (t) => {
+  const { control } = await fakeAgent(t, { features: ['shared_edits'], answer: () => undefined })
+  const node = await attach(t, { control })
+  await assert.rejects(node.shared.set('k', 1, { timeout: 10 }), { code: 'no_agent', ...UNKNOWN })
+})
+
+test('the deadline ignores a fake clock', async (t) => {
+  const agent = await fakeAgent(t, { features: ['shared_edits'] })
+  const node = await attach(t, { control: agent.control })
+  const before = Date.now()
+  const clock = t.mock.method(Date, 'now', () => 0)
+  await node.shared.set('k', 1, { timeout: 0 })
+  clock.mock.restore()
+  assert(agent.writes[0].deadline_ms > before)
+})
+
+test('an error says whether the write was made', async (t) => {
+  const { control } = await fakeAgent(t, { answer: ({ value }) => ({ error: value }) })
+  const { shared } = await attach(t, { control })
+  await assert.rejects(shared.set('k', { code: 'timed_out', not_run: true }), NOT_MADE)
+  await assert.rejects(shared.set('k', 1, { signal: AbortSignal.abort() }), NOT_MADE)
+  await assert.rejects(shared.set('k', { code: 'stopped' }), UNKNOWN)
+  for (const code of ['not_replicated', 'not_saved']) {
+    await assert.rejects(shared.set('k', { code }), { code, notRun: false, message: /was made/ })
+  }
+})
+
+test('an older agent gets no deadline, and no write that has a condition or a note', async (t) => {
+  const agent = await fakeAgent(t, { features: ['shared_edits'] })
+  const node = await attach(t, { control: agent.control })
+  const { shared } = node
+  const replaceAgent = async (features) => {
+    agent.features = features
+    await agent.restart()
+    await caughtUp(node)
+  }
+  await replaceAgent(undefined)
+  const refusal = { code: 'bad_request', notRun: true, message: /upgrade the agent/ }
+  for (const options of [{ ifVersion: 'v' }, { ifVersion: '' }, { note: 'why' }]) {
+    await assert.rejects(shared.set('k', 1, options), refusal)
+    await assert.rejects(shared.delete('k', options), refusal)
+  }
+  await assert.rejects(shared.set('k', 1, { ifAbsent: true }), refusal)
+  await shared.set('k', 1, { ifAbsent: false })
+  await replaceAgent(['shared_edits'])
+  await shared.delete('k', { ifVersion: 'v' })
+  assert.deepEqual(agent.writes.map(Object.keys), [
+    ['do', 'key', 'value', 'timeout_ms'],
+    ['do', 'key', 'if_version', 'timeout_ms', 'deadline_ms'],
+  ])
+})
+
+test('a condition that is misspelled or has no version is refused', async (t) => {
+  const { shared } = await start(t)
+  const { version } = await shared.set('k', 1, { ifVersion: undefined, ifAbsent: true })
+  for (const options of [
+    { if_version: version },
+    { if_absent: true },
+    { ifVersion: undefined },
+    { ifVersion: undefined, ifAbsent: false },
+    { ifVersion: null },
+    { ifVersion: 1 },
+    { ifVersion: version, ifAbsent: true },
+    { ifAbsent: 'yes' },
+    { note: 1 },
+  ]) {
+    await assert.rejects(shared.set('k', 2, options), TypeError)
+    await assert.rejects(shared.delete('k', options), TypeError)
+  }
+  await assert.rejects(shared.set('k', 2, { note: 'é'.repeat(65) }), { code: 'note_too_long', ...NOT_MADE })
+  assert.equal((await shared.entry('k')).version, version)
+})
+
+test('a handler can return the result of a write', async (t) => {
+  const node = await start(t)
+  await node.serve('cmd:set', () => node.shared.set('k', 1))
+  assert.equal((await node.act('cmd:set')).version, (await node.shared.entry('k')).version)
+})
+
+test('a watch has notes, and tells a deletion from an expiry', async (t) => {
+  const { shared } = await start(t, { name: 'alder' })
+  const { version } = await shared.set('deleted', 1, { note: 'trial' })
+  await shared.set('expired', 1)
+  const watch = shared.watch()
+  const entry = (await watch.initial()).find(({ key }) => key === 'deleted')
+  assert.deepEqual([entry.version, entry.note], [version, 'trial'])
+  const changes = collect(watch)
+  await shared.delete('deleted', { ifVersion: version, note: 'done' })
+  await shared.set('expired', 1, { ttl: 50 })
+  const removalOf = (key) => changes.find((it) => it.key === key && it.removal)?.removal
+  await until('both are removed', () => removalOf('deleted') && removalOf('expired'))
+  const { written_ms, ...deletion } = removalOf('deleted')
+  assert.deepEqual(deletion, { cause: 'deleted', writer: 'alder', note: 'done' })
+  assert(written_ms >= entry.written_ms)
+  assert.deepEqual(removalOf('expired'), { cause: 'expired' })
+})
+
+test('the copy has the latest version, also after a write of the same value', async (t) => {
+  const agent = await startAgent(t)
+  const { shared } = await attach(t, { control: agent.control })
+  await shared.set('k', 1)
+  await shared.get('k')
+  const { version } = await shared.set('k', 1, { note: 'again' })
+  const thaw = await freeze(t, agent)
+  const entry = await shared.entry('k')
+  thaw()
+  assert.deepEqual([entry.version, entry.note], [version, 'again'])
+  await shared.set('k', 2, { ifVersion: entry.version })
+})
