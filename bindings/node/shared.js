@@ -15,7 +15,7 @@ const { MessageQueue, View } = require('./streams')
 const { Json, jsonOf } = require('./values')
 
 const WRITE_OPTIONS = ['ifVersion', 'note', 'wait', 'timeout', 'signal']
-// The errors of a write that was made, but not confirmed.
+// The errors of a write that was made, but not confirmed. The agent's messages say so.
 const UNCONFIRMED = ['not_replicated', 'not_saved']
 
 class SharedKeys {
@@ -125,13 +125,12 @@ function checkSupport(agent, fields) {
 /** The error of a write, with a message that says whether the write was made. */
 function withOutcome(error) {
   if (!(error instanceof GrapevineError)) return error
-  return Object.assign(copyOf(error), { message: `${error.message} (${outcomeOf(error)})` })
-}
-
-function outcomeOf({ code, notRun }) {
-  if (notRun) return 'the write was not made'
-  if (UNCONFIRMED.includes(code)) return 'the write was made'
-  return 'the write may have been made; read the key to find out'
+  const isExplained = UNCONFIRMED.includes(error.code) || error.message.startsWith('nothing was ')
+  if (isExplained) return error
+  const outcome = error.notRun
+    ? 'nothing was written'
+    : 'the write may have been made, so check before you retry'
+  return Object.assign(copyOf(error), { message: `${outcome}: ${error.message}` })
 }
 
 module.exports = { SharedKeys, Topic, checkSupport, entryIn, withOutcome }

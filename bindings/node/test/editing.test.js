@@ -9,7 +9,7 @@ const { createInterface } = require('node:readline')
 const { test } = require('node:test')
 const { TIMEOUT_MS, attach, collect, defer, folder, freeze, start, startAgent, until } = require('./support')
 
-const NOT_MADE = { notRun: true, message: /was not made/ }
+const NOT_MADE = { notRun: true, message: /^nothing was written(?!.*nothing was written)/ }
 const UNKNOWN = { notRun: false, message: /may have been made/ }
 
 /** Waits until the agent has read everything that the node has sent. */
@@ -96,7 +96,8 @@ test('an error says whether the write was made', async (t) => {
   await assert.rejects(shared.set('k', 1, { signal: AbortSignal.abort() }), NOT_MADE)
   await assert.rejects(shared.set('k', { code: 'stopped' }), UNKNOWN)
   for (const code of ['not_replicated', 'not_saved']) {
-    await assert.rejects(shared.set('k', { code }), { code, notRun: false, message: /was made/ })
+    const error = { code, message: 'the write was made' }
+    await assert.rejects(shared.set('k', error), { ...error, notRun: false })
   }
 })
 
