@@ -86,6 +86,15 @@ typedef struct gv_entry {
     /* For a shared key, who wrote this value and when. Otherwise "" and 0. */
     const char *writer; /* the member's name, or its address if it has none */
     uint64_t written;   /* in milliseconds since the Unix epoch */
+    /* For a shared key, identifies this write on every member; see gv_edit. Otherwise "". */
+    const char *shared_version;
+    const char *note;   /* the note of the write, or NULL */
+    /* If a watch reports a shared key as GV_REMOVED and can tell why: "deleted" or "expired".
+     * Otherwise NULL. The remaining fields describe a deletion, and are otherwise NULL or 0. */
+    const char *removal;
+    const char *deleter; /* like `writer` */
+    uint64_t deleted;    /* like `written` */
+    const char *deletion_note;
 } gv_entry;
 
 typedef enum gv_state { GV_ALIVE = 0, GV_FAILED = 1, GV_LEFT = 2, GV_JOINING = 3 } gv_state;
@@ -421,6 +430,31 @@ int gv_shared_set_json(gv_node *node, const char *key, const char *json, uint64_
 
 /* Deletes a shared key, which doesn't have to exist. Waits and returns like gv_shared_set. */
 int gv_shared_delete(gv_node *node, const char *key, int timeout);
+
+/*
+ * Options for a shared write. A field that is zero has no effect, and neither has passing NULL.
+ *
+ * If a condition doesn't hold, the write fails with "conflict" and changes nothing. That is exact
+ * among all writes through one node, but across members it is not a lock. See
+ * docs/reference/SHARING_RULES.md#conditions.
+ */
+typedef struct gv_edit {
+    const char *if_version; /* write only if this is the key's `shared_version` */
+    int if_absent;          /* 1 to set the key only if it doesn't exist */
+    int is_json;            /* 1 if the value is JSON rather than a string */
+    const char *note;       /* up to 128 bytes that every member gets with the write */
+    uint64_t ttl;           /* the time until a key that is set expires */
+    /* Receives the key's new version, which you free with gv_free, or NULL if no value was set. */
+    char **new_version;
+    const void *reserved[8]; /* for later options; must be NULL */
+} gv_edit;
+
+/* Like gv_shared_set, with options. */
+int gv_shared_set_with(gv_node *node, const char *key, const char *value, const gv_edit *options,
+                       int timeout);
+
+/* Like gv_shared_delete, with the options `if_version` and `note`. */
+int gv_shared_delete_with(gv_node *node, const char *key, const gv_edit *options, int timeout);
 
 /* Returns the value of a shared key, as in gv_get, or fails with "not_found". */
 char *gv_shared_get(gv_node *node, const char *key);

@@ -47,6 +47,12 @@ impl Problem {
         Problem { not_run, ..self }
     }
 
+    /// Adds to the message what has become of a shared write.
+    pub(crate) fn with_outcome(self, outcome: &str) -> Problem {
+        let text = [self.text.as_bytes(), b"; ", outcome.as_bytes()].concat();
+        Problem { text: CString::new(text).unwrap_or_default(), ..self }
+    }
+
     pub(crate) fn is(&self, code: &str) -> bool {
         self.code.as_bytes() == code.as_bytes()
     }

@@ -10,6 +10,7 @@
 mod blocking;
 mod boundary;
 mod calls;
+mod edits;
 mod events;
 mod filter;
 #[path = "../../guest.rs"]

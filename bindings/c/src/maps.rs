@@ -1,11 +1,12 @@
 //! The keys of members, and the members themselves.
 
 use std::ffi::{c_char, c_int};
+use std::ptr::null;
 use std::time::Duration;
 
 use grapevine_cluster::{
-    Entry, Member, MemberFilter, MemberState, Name, Node, PeerAddr, SetOptions, SharedEntry,
-    Update, Value,
+    Entry, Member, MemberFilter, MemberState, Name, Node, PeerAddr, Removal, SetOptions,
+    SharedEntry, Update, Value,
 };
 use grapevine_embed::{Read, unix_milliseconds, value_for, whole_milliseconds};
 
@@ -30,6 +31,12 @@ pub struct gv_entry {
     name: *const c_char,
     writer: *const c_char,
     written: u64,
+    shared_version: *const c_char,
+    note: *const c_char,
+    removal: *const c_char,
+    deleter: *const c_char,
+    deleted: u64,
+    deletion_note: *const c_char,
 }
 
 #[repr(C)]
@@ -204,13 +211,19 @@ pub(crate) fn entry_of(entry: &Entry, texts: &mut Texts) -> gv_entry {
         name: texts.put(&entry.name.to_string()),
         writer: texts.put(""),
         written: 0,
+        shared_version: texts.put(""),
+        note: null(),
+        removal: null(),
+        deleter: null(),
+        deleted: 0,
+        deletion_note: null(),
     }
 }
 
 pub(crate) fn shared_entry_of(entry: &SharedEntry, texts: &mut Texts) -> gv_entry {
     let [value, json] = texts.put_value(&entry.value);
     let nobody = texts.put("");
-    gv_entry {
+    let mut result = gv_entry {
         peer: nobody,
         key: texts.put(&entry.key),
         value,
@@ -220,7 +233,24 @@ pub(crate) fn shared_entry_of(entry: &SharedEntry, texts: &mut Texts) -> gv_entr
         name: nobody,
         writer: texts.put(&entry.writer.to_string()),
         written: unix_milliseconds(entry.written),
+        shared_version: texts.put(&entry.version),
+        note: texts.put_optional(entry.note.as_deref()),
+        removal: null(),
+        deleter: null(),
+        deleted: 0,
+        deletion_note: null(),
+    };
+    match &entry.removal {
+        Some(Removal::Deleted { writer, written, note, .. }) => {
+            result.removal = texts.put("deleted");
+            result.deleter = texts.put(&writer.to_string());
+            result.deleted = unix_milliseconds(*written);
+            result.deletion_note = texts.put_optional(note.as_deref());
+        }
+        Some(Removal::Expired) => result.removal = texts.put("expired"),
+        _ => {}
     }
+    result
 }
 
 fn ttl_of(ttl: Option<Duration>) -> i64 {
@@ -329,7 +359,7 @@ fn member_of(info: &Member, texts: &mut Texts) -> gv_member {
         duplicate: c_int::from(info.duplicate),
         indirect: c_int::from(info.indirect),
         name: texts.put(&info.name.to_string()),
-        zone: info.zone.as_deref().map_or(std::ptr::null(), |zone| texts.put(zone)),
+        zone: texts.put_optional(info.zone.as_deref()),
         rtt: info.path.map_or(-1.0, |path| path.rtt.as_secs_f64() * 1e3),
         min_rtt: info.path.map_or(-1.0, |path| path.min_rtt.as_secs_f64() * 1e3),
         path_age: info.path.map_or(-1, |path| whole_milliseconds(path.age).cast_signed()),

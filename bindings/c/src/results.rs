@@ -26,6 +26,10 @@ impl Texts {
         self.put_with(|| text.into())
     }
 
+    pub(crate) fn put_optional(&mut self, text: Option<&str>) -> *const c_char {
+        text.map_or(null(), |text| self.put(text))
+    }
+
     /// The text of a value, and the value as JSON.
     pub(crate) fn put_value(&mut self, value: &Value) -> [*const c_char; 2] {
         let json = self.put_with(|| value.to_string().into());

@@ -1,64 +1,17 @@
-//! Shared keys, which belong to the cluster rather than to a member.
+//! Reading shared keys, which belong to the cluster rather than to a member.
 
-use std::ffi::{c_char, c_int};
-use std::time::{Duration, Instant};
+use std::ffi::c_char;
+use std::time::Duration;
 
-use grapevine_cluster::{SharedEntry, SharedKeys, SharedWrite, Value};
+use grapevine_cluster::{SharedEntry, SharedKeys};
 
 use crate::blocking::block;
-use crate::boundary::{Problem, duration, run, text};
+use crate::boundary::{Problem, run, text};
 use crate::handles::{borrow, give};
-use crate::maps::{gv_entry, json_value, set_options, shared_entry_of};
+use crate::maps::{gv_entry, shared_entry_of};
 use crate::node::{JOIN_TIMEOUT, gv_node};
 use crate::results::{list, one, value_text};
 use crate::watch::{Changes, gv_changes};
-
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_shared_set(
-    node: *mut gv_node,
-    key: *const c_char,
-    value: *const c_char,
-    ttl: u64,
-    timeout: c_int,
-) -> c_int {
-    write(node, timeout, |shared| {
-        // SAFETY: the caller follows the contract in grapevine.h.
-        let key = unsafe { text("key", key) }?;
-        // SAFETY: the caller follows the contract in grapevine.h.
-        let value = Value::encode(&unsafe { text("value", value) }?)?;
-        Ok(shared.set_with(&key, value, set_options(ttl))?)
-    })
-}
-
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_shared_set_json(
-    node: *mut gv_node,
-    key: *const c_char,
-    json: *const c_char,
-    ttl: u64,
-    timeout: c_int,
-) -> c_int {
-    write(node, timeout, |shared| {
-        // SAFETY: the caller follows the contract in grapevine.h.
-        let key = unsafe { text("key", key) }?;
-        // SAFETY: the caller follows the contract in grapevine.h.
-        let value = unsafe { json_value(node, json) }?;
-        Ok(shared.set_with(&key, value, set_options(ttl))?)
-    })
-}
-
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn gv_shared_delete(
-    node: *mut gv_node,
-    key: *const c_char,
-    timeout: c_int,
-) -> c_int {
-    write(node, timeout, |shared| {
-        // SAFETY: the caller follows the contract in grapevine.h.
-        let key = unsafe { text("key", key) }?;
-        Ok(shared.delete(&key)?)
-    })
-}
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn gv_shared_get(node: *mut gv_node, key: *const c_char) -> *mut c_char {
@@ -104,7 +57,7 @@ fn shared_keys(node: *mut gv_node) -> Result<SharedKeys, Problem> {
     Ok(borrow(node)?.node().shared())
 }
 
-fn readable_keys(node: *mut gv_node, timeout: Duration) -> Result<SharedKeys, Problem> {
+pub(crate) fn readable_keys(node: *mut gv_node, timeout: Duration) -> Result<SharedKeys, Problem> {
     let shared = shared_keys(node)?;
     let waiting = shared.clone();
     block(timeout, move |step| waiting.wait_readable(step))?;
@@ -114,23 +67,4 @@ fn readable_keys(node: *mut gv_node, timeout: Duration) -> Result<SharedKeys, Pr
 fn entry(node: *mut gv_node, key: &str) -> Result<SharedEntry, Problem> {
     let missing = || Problem::new("not_found", format!("there is no shared key {key:?}"));
     readable_keys(node, JOIN_TIMEOUT)?.entry(key).ok_or_else(missing)
-}
-
-/// Waits for the join, writes, and waits for a copy on another member, all within `timeout`.
-fn write(
-    node: *mut gv_node,
-    timeout: c_int,
-    change: impl FnOnce(&SharedKeys) -> Result<SharedWrite, Problem>,
-) -> c_int {
-    run(|| {
-        let begun = Instant::now();
-        let written = readable_keys(node, duration(timeout)).and_then(|shared| change(&shared));
-        let write = written.map_err(|problem| problem.with_not_run(true))?;
-        if timeout != 0 {
-            let left = duration(timeout).saturating_sub(begun.elapsed());
-            let replicated = block(left, move |step| write.wait_replicated(step));
-            replicated.map_err(|problem| problem.with_not_run(false))?;
-        }
-        Ok(0)
-    })
 }

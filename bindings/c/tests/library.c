@@ -126,6 +126,55 @@ static void expect_change(gv_changes *changes, gv_change_kind kind, const char *
     gv_free(change);
 }
 
+static void shared_edits_have_conditions_and_notes(void) {
+    gv_node *node = start(NULL);
+    gv_changes *changes = gv_shared_watch(node, "k");
+    char *version = NULL;
+    gv_edit edit;
+    memset(&edit, 0, sizeof edit);
+    edit.if_absent = 1;
+    edit.is_json = 1;
+    edit.note = "first";
+    edit.new_version = &version;
+    CHECK(gv_shared_set_with(node, "k", "1", &edit, LONG) == 0 && version);
+    expect_change(changes, GV_ADDED, "1");
+    gv_entry *entry = gv_shared_get_entry(node, "k");
+    CHECK(entry && strcmp(entry->shared_version, version) == 0 && strcmp(entry->json, "1") == 0);
+    CHECK(strcmp(entry->note, "first") == 0 && !entry->removal && !entry->deleter);
+    gv_free(version);
+    CHECK(gv_shared_set_with(node, "k", "2", &edit, LONG) == -1 && fails_with("conflict"));
+    CHECK(gv_error_not_run() && !version);
+    CHECK(gv_shared_delete_with(node, "k", &edit, LONG) == -1 && fails_with("config"));
+    edit.if_version = entry->shared_version;
+    CHECK(gv_shared_set_with(node, "k", "2", &edit, LONG) == -1 && fails_with("config"));
+    edit.if_absent = 0;
+    edit.reserved[7] = &edit;
+    CHECK(gv_shared_delete_with(node, "k", &edit, LONG) == -1 && fails_with("config"));
+    CHECK(gv_error_not_run() && strstr(gv_error(), "nothing was written"));
+    edit.reserved[7] = NULL;
+    edit.note = "unused";
+    CHECK(gv_shared_delete_with(node, "k", &edit, LONG) == 0 && !version);
+    gv_free(entry);
+
+    gv_change *change = gv_next_change(changes, LONG);
+    CHECK(change && change->kind == GV_REMOVED && strcmp(change->entry->removal, "deleted") == 0);
+    CHECK(strcmp(change->entry->deleter, gv_name(node)) == 0);
+    CHECK(change->entry->deleted >= change->entry->written);
+    CHECK(strcmp(change->entry->deletion_note, "unused") == 0);
+    gv_free(change);
+
+    CHECK(gv_shared_set_with(node, "k", "text", NULL, 0) == 0);
+    expect_change(changes, GV_ADDED, "text");
+    CHECK(gv_shared_set(node, "k", "text", 50, 0) == 0);
+    change = gv_next_change(changes, LONG);
+    CHECK(change && change->kind == GV_REMOVED && !change->entry->deleter);
+    /* A watch that never saw the short-lived value can't tell what became of it. */
+    CHECK(!change->entry->removal || strcmp(change->entry->removal, "expired") == 0);
+    gv_free(change);
+    gv_unwatch(changes);
+    gv_close(node);
+}
+
 static void shared_keys_outlive_their_writer(void) {
     gv_node *writer = start(NULL);
     gv_node *node = start(gv_addr(writer));
@@ -712,6 +761,7 @@ int main(int argc, char **argv) {
     CHECK(gv_wait_joined(second, LONG) == 1);
     keys_and_members_reach_the_other_node(first, second);
     shared_keys_outlive_their_writer();
+    shared_edits_have_conditions_and_notes();
     nothing_is_written_before_the_join();
     node_without_seeds_waits_for_its_cluster();
     messages_reach_the_other_node(first, second);
