@@ -46,6 +46,9 @@ def in_python(node, do, key, member, value):
     def pair(entry):
         return entry and [entry.key, entry.value]
 
+    def shared_set():
+        assert node.shared.set(key, value).version
+
     return {
         "set": lambda: node.set(key, value),
         "delete": lambda: node.delete(key),
@@ -55,7 +58,7 @@ def in_python(node, do, key, member, value):
         "find_key": lambda: [it.value for it in node.find_key(key)],
         "members": lambda: [it.name for it in node.members(with_keys=[key])],
         "owners": lambda: [it.name for it in node.owners("job", with_keys=[key])],
-        "shared_set": lambda: node.shared.set(key, value),
+        "shared_set": shared_set,
         "shared_delete": lambda: node.shared.delete(key),
         "shared_get": lambda: node.shared.get(key),
         "shared_entry": lambda: pair(node.shared.entry(key)),

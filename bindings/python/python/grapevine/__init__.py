@@ -30,12 +30,14 @@ __all__ = [
     "Node",
     "PathStats",
     "Pending",
+    "Removal",
     "SendOptions",
     "Service",
     "Settings",
     "SharedEntry",
     "SharedKeys",
     "SharedWatch",
+    "SharedWrite",
     "Topic",
     "Watch",
     "attach",
@@ -71,8 +73,10 @@ if TYPE_CHECKING or "_is_needed" in globals() or not _is_cli():
         Message,
         Missed,
         PathStats,
+        Removal,
         Service,
         SharedEntry,
+        SharedWrite,
     )
 else:
 

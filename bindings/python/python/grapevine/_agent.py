@@ -29,9 +29,10 @@ from ._link import link_threads
 from ._log import log
 from ._offers import CallFeed, Offers, Ticket
 from ._outages import MainLink
-from ._types import Entry, Error, entry_of, milliseconds, reported
+from ._types import Entry, Error, Terms, entry_of, milliseconds, reported
 from ._values import dumps
 from ._waiting import Reply, take
+from ._writes import SharedWriteRequest
 
 # How long a leave waits for queued calls to start, and for a request to reach an agent.
 STARTING_TIME = 1.0
@@ -114,19 +115,16 @@ class WaitRequest(Request):
         return f'{self.text},"timeout_ms":{milliseconds(left)}'
 
 
-class WriteRequest(WaitRequest):
-    """A shared write or a message. Sent twice, it could undo a later write, or arrive twice."""
+class MessageRequest(WaitRequest):
+    """A message. Sent twice, it could arrive twice."""
 
     is_work = True
+    is_message = True
     is_repeatable = False
     if_lost = "the request may have taken effect"
 
     def is_for_next_agent(self, error: Error) -> bool:
         return error.code == "stopped" and error.not_run
-
-
-class MessageRequest(WriteRequest):
-    is_message = True
 
     def timeout_error(self) -> Error | None:
         text = "earlier messages are still waiting; publish more slowly, or use a longer timeout"
@@ -302,12 +300,8 @@ class Agent:
     def subscribe(self, prefix: str) -> Feed:
         return self._follow(EventFeed, fields("events", prefix=prefix))
 
-    def shared_set(self, key: str, value: str, ttl: int | None, wait: bool, timeout: int) -> Reply:
-        text = fields("shared_set", {"value": value}, key=key, ttl_ms=ttl, wait=wait)
-        return self._once(text, timeout)
-
-    def shared_delete(self, key: str, wait: bool, timeout: int) -> Reply:
-        return self._once(fields("shared_delete", key=key, wait=wait), timeout)
+    def shared_write(self, key: str, value: str | None, terms: Terms, timeout: int) -> Reply:
+        return self._submit_work(SharedWriteRequest(key, value, terms, timeout / 1000))
 
     def shared_get(self, key: str) -> Any:
         try:
@@ -503,9 +497,6 @@ class Agent:
 
     def _wait(self, text: str, timeout_ms: int) -> Reply:
         return self._link().submit(WaitRequest(text, timeout_ms, self.reply_time))
-
-    def _once(self, text: str, timeout_ms: int) -> Reply:
-        return self._submit_work(WriteRequest(text, timeout_ms, self.reply_time))
 
     def _ask(self, text: str) -> Any:
         return take(self._soon(text, 0))

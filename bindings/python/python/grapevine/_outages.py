@@ -11,8 +11,9 @@ import time
 from collections.abc import Iterable
 from typing import Any, Protocol
 
-from ._link import Connection, Link, Request, fields
+from ._link import Connection, Request, fields
 from ._types import milliseconds
+from ._writes import WritingLink
 
 # The seconds between health checks, normally and during an outage.
 PROBE_PAUSE = 0.75
@@ -38,7 +39,7 @@ class Probe(Request):
     patience = math.inf
 
 
-class MainLink(Link):
+class MainLink(WritingLink):
     def __init__(self, client: Client) -> None:
         # When the thread last ran. A forked child can tell from it how old its parent's data is.
         self.last_active = time.monotonic()

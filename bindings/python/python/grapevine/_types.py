@@ -7,13 +7,18 @@ import datetime
 import math
 from typing import Any, NamedTuple
 
+# Stands in where there is no version, as with an older agent. It matches no key, whereas None
+# would make a write unconditional.
+NO_VERSION = "unknown"
+
 
 class Error(Exception):
     """An error from Grapevine or a handler. Raise it in a handler to control what the caller gets.
 
     `code` is a string to match on, such as "map_full" or "act_not_found". `details` holds any extra
-    data from the handler. If `not_run` is true, no action ran and the call is safe to retry. A
-    handler that has had no effect can set it, so that the call fails over to another provider.
+    data from the handler. If `not_run` is true, no action ran or nothing was written, so it is
+    safe to retry. A handler that has had no effect can set it, so that the call fails over to
+    another provider.
     """
 
     __module__ = "grapevine"
@@ -39,17 +44,56 @@ class Entry(NamedTuple):
     name: str
 
 
-class SharedEntry(NamedTuple):
-    """A shared key. `ttl` is the time until it expires.
+@dataclasses.dataclass(frozen=True)
+class Removal:
+    """Why a shared key is gone. `cause` is "deleted" or "expired".
 
-    `writer` names the member that wrote this value, and `written` says when, like `time.time()`.
+    For a deletion, `writer`, `written` and `note` say which member made it, when and why.
     """
 
+    cause: str
+    writer: str | None = None
+    written: float | None = None
+    note: str | None = None
+
+
+class _SharedFields(NamedTuple):
     key: str
     value: Any
     ttl: float | None
     writer: str
     written: float
+
+
+class SharedEntry(_SharedFields):
+    """A shared key. `ttl` is the time until it expires.
+
+    `writer` names the member that wrote this value, and `written` says when, like `time.time()`.
+
+    `version` identifies the write, for `if_version`, and `note` is its note. If a watch reports
+    the key as removed and can tell why, `removal` says so. These three are only attributes, so
+    unpacking and comparisons leave them out.
+    """
+
+    version: str = NO_VERSION
+    note: str | None = None
+    removal: Removal | None = None
+
+
+class SharedWrite(NamedTuple):
+    """The result of setting a shared key. `version` is the key's new `SharedEntry.version`."""
+
+    version: str
+
+
+class Terms(NamedTuple):
+    """The options of a shared write, named as in the line protocol. `member.rs` reads them too."""
+
+    wait: bool
+    if_version: str | None
+    note: str | None
+    if_absent: bool = False
+    ttl_ms: int | None = None
 
 
 class Message(NamedTuple):
@@ -170,7 +214,16 @@ def entry_of(form: Any) -> Entry:
 
 def shared_entry_of(form: Any) -> SharedEntry:
     written = form["written_ms"] / 1000
-    return SharedEntry(form["key"], form["value"], _ttl_of(form), form["writer"], written)
+    entry = SharedEntry(form["key"], form["value"], _ttl_of(form), form["writer"], written)
+    entry.version = form.get("version", NO_VERSION)
+    entry.note = form.get("note")
+    entry.removal = _removal_of(form["removal"]) if "removal" in form else None
+    return entry
+
+
+def _removal_of(form: Any) -> Removal:
+    written = form["written_ms"] / 1000 if "written_ms" in form else None
+    return Removal(form["cause"], form.get("writer"), written, form.get("note"))
 
 
 def _ttl_of(form: Any) -> float | None:

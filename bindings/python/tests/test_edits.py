@@ -1,0 +1,289 @@
+"""Conditions, notes and deadlines of shared writes."""
+
+import asyncio
+import contextlib
+import ctypes
+import json
+import os
+import pickle
+import queue
+import re
+import signal
+import socket
+import subprocess
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import grapevine
+import pytest
+from conftest import LONG, ROOT, code_of, free_address, until
+from grapevine import Error, Node, Removal, attach
+
+ROWS = json.loads((ROOT / "tests/front_ends.json").read_bytes())["conditions"]
+LATE = {"error": {"code": "timed_out", "message": "too late", "not_run": True}}
+
+
+def error_of(work, *arguments, **options):
+    with pytest.raises(Error) as raised:
+        work(*arguments, **options)
+    return raised.value
+
+
+def example(binding, language):
+    guide = (ROOT / f"bindings/{binding}/README.md").read_text()
+    return re.search(f"### Editing a key safely.*?```{language}\n(.*?)```", guide, re.S)[1]
+
+
+def check_conditions(write, read):
+    """`write` returns an error's code and `not_run`, and `read` the key's value and version."""
+    previous = None
+    for row in ROWS:
+        _, current = read()
+        version = row.get("if_version")
+        version = {"current": current, "previous": previous}.get(version, version)
+        failure = write(row, version)
+        assert failure == ((row["error"], True) if "error" in row else None), row
+        value, new = read()
+        assert value == row["after"] and (new == current) == ("error" in row), row
+        if not failure:
+            previous = current
+
+
+def test_conditions(node):
+    def write(row, version):
+        try:
+            if row["do"] == "shared_delete":
+                return node.shared.delete("k", if_version=version)
+            if_absent = row.get("if_absent", False)
+            written = node.shared.set("k", row["value"], if_version=version, if_absent=if_absent)
+            assert written.version == read()[1]
+        except Error as error:
+            assert error.text.count("nothing was written") == 1
+            return error.code, error.not_run
+
+    def read():
+        entry = node.shared.entry("k")
+        return (entry.value, entry.version) if entry else (None, None)
+
+    check_conditions(write, read)
+
+
+class Edit(ctypes.Structure):
+    _fields_ = [
+        ("if_version", ctypes.c_char_p),
+        ("if_absent", ctypes.c_int),
+        ("is_json", ctypes.c_int),
+        ("others", ctypes.c_uint64 * 11),
+    ]
+
+
+@pytest.mark.skipif("LD_LIBRARY_PATH" not in os.environ, reason="needs the C library")
+def test_conditions_in_c():
+    c = ctypes.CDLL("libgrapevine.so.0")
+    c.gv_start.restype = ctypes.c_void_p
+    c.gv_error_code.restype = ctypes.c_char_p
+    c.gv_shared_get_entry.restype = ctypes.POINTER(ctypes.c_char_p)
+    node = ctypes.c_void_p(c.gv_start(None))
+
+    def write(row, version):
+        encoded = None if version is None else version.encode()
+        edit = ctypes.byref(Edit(encoded, row.get("if_absent", False), is_json=True))
+        if row["do"] == "shared_delete":
+            result = c.gv_shared_delete_with(node, b"k", edit, -1)
+        else:
+            result = c.gv_shared_set_with(node, b"k", json.dumps(row["value"]).encode(), edit, -1)
+        return (c.gv_error_code().decode(), c.gv_error_not_run()) if result else None
+
+    def read():
+        entry = c.gv_shared_get_entry(node, b"k")
+        return (json.loads(entry[3]), entry[9].decode()) if entry else (None, None)
+
+    check_conditions(write, read)
+    c.gv_close(node)
+
+
+def test_guide_loses_no_edit(node):
+    names = {"grapevine": grapevine}
+    exec(example("python", "python"), names)
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(partial(names["block"], node), range(100)))
+    assert sorted(node.shared["blocked"]) == list(range(100))
+
+
+@pytest.mark.skipif("PKG_CONFIG_PATH" not in os.environ, reason="needs the C library")
+def test_guide_in_c(tmp_path):
+    headers = "".join(f"#include <{it}.h>\n" for it in ["grapevine", "stdio", "stdlib", "string"])
+    main = """
+    int main(void) {
+        gv_node *node = gv_start(NULL);
+        gv_shared_set_json(node, "limit", "5", 0, -1);
+        return raise_limit(node) || strcmp(gv_shared_get(node, "limit"), "15");
+    }
+    """
+    (tmp_path / "edit.c").write_text(headers + example("c", "c") + main)
+    script = "cc -Wall -Werror edit.c $(pkg-config --cflags --libs grapevine) && ./a.out"
+    subprocess.run(script, shell=True, cwd=tmp_path, check=True, timeout=2 * LONG)
+
+
+def test_entries_have_versions_notes_and_removals(node, other):
+    with node.shared.watch() as watch:
+        written = asyncio.run(node.shared.set_async("k", 1, note="why", wait=True, timeout=LONG))
+        for entry in watch.next(LONG)[1], other.shared.entry("k"):
+            entry = pickle.loads(pickle.dumps(entry))
+            assert (entry.version, entry.note, entry.removal) == (written.version, "why", None)
+            assert entry == ("k", 1, None, "subject", entry.written)
+        asyncio.run(other.shared.delete_async("k", if_version=written.version, note="unused"))
+        removal = Removal("deleted", "other", pytest.approx(time.time(), abs=600), "unused")
+        assert watch.next(LONG)[1].removal == removal
+        node.shared.set("k", 2, ttl=2)
+        assert [watch.next(LONG)[1].removal for _ in range(2)] == [None, Removal("expired")]
+
+
+def test_invalid_options_write_nothing(node):
+    with pytest.raises(ValueError, match="not both"):
+        node.shared.set("k", 1, if_version="", if_absent=True)
+    with pytest.raises(TypeError, match="if_version"):
+        node.shared.set("k", 1, if_version=0)
+    error = error_of(node.shared.set, "k", 1, note="x" * 129)
+    assert error.code == "note_too_long" and error.not_run
+    assert "k" not in node.shared
+
+
+def test_timeout_of_zero_still_writes(node):
+    node.shared.set("k", 1, timeout=0)
+    assert node.shared["k"] == 1
+
+
+def test_embedded_write_before_the_join_is_not_made():
+    node = Node(seed="127.0.0.1:1")
+    error = error_of(node.shared.set, "k", 1, timeout=0.05)
+    node.stop()
+    assert error.code == "not_joined" and error.not_run and "nothing was written" in error.text
+
+
+def test_copy_has_the_version_of_a_write_that_kept_the_value(agent):
+    with attach(agent.control, LONG) as node:
+        node.shared["k"] = 1
+        assert node.shared["k"] == 1
+        written = node.shared.set("k", 1, note="again")
+        assert node.shared["k"] == 1
+        agent.crash()
+        entry = node.shared.entry("k")
+        assert (entry.version, entry.note) == (written.version, "again")
+
+
+@pytest.mark.parametrize(("patience", "timeout"), [(100 * LONG, 0.1), (2, None)])
+def test_abandoned_write_does_not_start_when_the_agent_thaws(agent, patience, timeout):
+    with attach(agent.control, LONG) as first:
+        first.shared.set("k", "off", timeout=LONG)
+    with attach(agent.control, patience) as node:
+        agent.process.send_signal(signal.SIGSTOP)
+        os.waitpid(agent.process.pid, os.WUNTRACED)
+        error = error_of(node.shared.set, "k", "on", timeout=timeout)
+        assert error.code == "no_agent"
+        assert ("nothing was written" if error.not_run else "may have been made") in error.text
+        agent.process.send_signal(signal.SIGCONT)
+        until(lambda: not node._member.is_down())
+        assert node.shared["k"] == "off"
+
+
+def test_writes_wait_in_order_for_a_join_that_outlasts_their_deadline(agent):
+    async def main():
+        writes = [node.shared.set_async("k", number, timeout=LONG) for number in range(5)]
+        writing = asyncio.gather(*writes)
+        await asyncio.sleep(2)
+        with Node(bind=agent.seed):
+            written = await writing
+            assert node.shared.entry("k").version == written[-1].version
+
+    agent.crash()
+    agent.seed = free_address()
+    agent.start()
+    attach(agent.control, LONG).close()
+    with attach(agent.control, 2) as node:
+        asyncio.run(main())
+
+
+class FakeAgent:
+    """Answers reads by itself, and leaves the writes to the test."""
+
+    def __init__(self, path):
+        self.path = path
+        self.health = {"health": "ready", "call_timeout_ms": 1, "peer": "a", "name": "a"}
+        self.writes = queue.Queue()
+        self.listener = socket.socket(socket.AF_UNIX)
+        self.listener.bind(path)
+        self.listener.listen()
+        threading.Thread(target=self.serve, daemon=True).start()
+
+    def serve(self):
+        with contextlib.suppress(OSError):
+            while True:
+                self.connection, _ = self.listener.accept()
+                self.serve_connection()
+
+    def serve_connection(self):
+        with contextlib.suppress(OSError), self.connection, self.connection.makefile() as lines:
+            for line in lines:
+                self.receive(json.loads(line))
+
+    def receive(self, request):
+        if request["do"] == "health":
+            self.reply(request, self.health)
+        elif request["do"] == "shared_get":
+            self.reply(request, {"key": "k", "value": 1, "writer": "a", "written_ms": 0})
+        elif request["do"] in ("shared_set", "shared_delete"):
+            self.writes.put(request)
+
+    def reply(self, request, form):
+        self.connection.sendall(f"{json.dumps({'id': request.get('id'), **form})}\n".encode())
+
+    def next_write(self):
+        return self.writes.get(timeout=LONG)
+
+    def replace(self, features):
+        """Returns once the client is connected to an agent with other features."""
+        earlier = self.connection
+        self.health = {**self.health, "features": features}
+        earlier.shutdown(socket.SHUT_RDWR)
+        until(lambda: self.connection is not earlier)
+
+
+@pytest.fixture
+def fake(agent):
+    fake = FakeAgent(f"{agent.control}-fake")
+    yield fake
+    with contextlib.suppress(OSError):
+        fake.listener.shutdown(socket.SHUT_RDWR)
+    fake.listener.close()
+
+
+def test_older_agent_gets_no_deadline_and_no_write_without_its_condition(fake):
+    with attach(fake.path, LONG) as node, ThreadPoolExecutor() as pool:
+        version = node.shared.entry("k").version
+        for option in {"if_version": version}, {"if_absent": True}, {"note": ""}:
+            error = error_of(node.shared.set, "k", 2, **option)
+            assert error.code == "bad_request" and error.not_run and "upgrade" in error.text
+        for features in ["shared_edits"], []:
+            fake.replace(features)
+            deleting = pool.submit(node.shared.delete, "k", timeout=LONG)
+            request = fake.next_write()
+            assert request["do"] == "shared_delete" and ("deadline_ms" in request) == bool(features)
+            fake.reply(request, {})
+            deleting.result(LONG)
+
+
+def test_late_write_is_not_sent_again_after_a_later_one(fake):
+    fake.health["features"] = ["shared_edits"]
+    with attach(fake.path, 3) as node, ThreadPoolExecutor() as pool:
+        earlier = pool.submit(code_of, node.shared.set, "k", 1, timeout=LONG)
+        first = fake.next_write()
+        later = pool.submit(node.shared.set, "k", 2, timeout=LONG)
+        second = fake.next_write()
+        until(lambda: time.time() * 1000 > first["deadline_ms"] + 10)
+        fake.reply(first, LATE)
+        fake.reply(second, {"version": "v2"})
+        assert earlier.result(LONG) == "timed_out" and later.result(LONG).version == "v2"
+        assert fake.writes.empty()
