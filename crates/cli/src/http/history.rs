@@ -1,94 +1,176 @@
 //! Recent events, for the web page.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, Instant, SystemTime};
 
 use crossbeam_channel::never;
-use grapevine_cluster::{Event, EventFilter, EventKind, Name};
+use grapevine_cluster::{Event, EventFilter, EventKind, PeerAddr};
+use grapevine_embed::whole_milliseconds;
 use grapevine_service::{Service, ServiceEvent};
 use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::events::Events;
+use crate::http::recorded::Recorded;
+use crate::http::shared_events::{self, SharedChange, SharedEvents};
 use crate::http::spawn;
+use crate::http::values::start_of;
 use crate::protocol::EventLine;
 
 /// How many member events are kept, and separately, how many key events.
 const EVENTS: usize = 1_000;
-/// The maximum length of a value, in characters. Longer values are truncated.
-const VALUE_CHARS: usize = 200;
+/// How many events of each queue a response has.
+const SHOWN: usize = 200;
+/// The longest period that is counted.
+const PERIOD: Duration = Duration::from_secs(3_600);
 
-/// One event, as the web page shows it.
-#[derive(Clone, Debug, Serialize)]
-pub(super) struct Recorded {
-    number: u64,
-    /// Milliseconds since the Unix epoch.
-    time: u64,
-    event: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    name: Option<Name>,
-    /// The key with its value, the actions, or other details.
-    text: String,
-}
-
-/// Recent events. Member events and key events have separate queues, so that a busy key can't push
-/// out a failure.
-#[derive(Debug, Default)]
+/// Recent events. Each kind has its own queue, so that a busy key can't push out a failure.
+#[derive(Debug)]
 pub(super) struct History {
     last: u64,
-    members: VecDeque<Recorded>,
-    keys: VecDeque<Recorded>,
+    members: Queue,
+    keys: Queue,
+    shared: SharedEvents,
+    shared_with_ttl: SharedEvents,
+    /// The generations of the live peers.
+    alive: BTreeMap<PeerAddr, u64>,
+    /// The number of the event `Ready`. Earlier members and keys were only news to this node.
+    ready: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Queue {
+    events: VecDeque<Recorded>,
+    /// No later event is missing.
+    complete_since: Instant,
+}
+
+/// How often each event has happened in a period that ends now.
+#[derive(Debug, Serialize)]
+pub(super) struct Counts {
+    period_ms: u64,
+    events: BTreeMap<&'static str, usize>,
 }
 
 impl History {
     /// Records the events of a service and its node, until the node stops.
     pub(super) fn record(service: &Service) -> std::io::Result<Arc<Mutex<History>>> {
-        let history = Arc::new(Mutex::new(History::default()));
-        let (events, recording) = (
-            Events::new(service.node().subscribe(EventFilter::all()), Some(service)),
-            history.clone(),
-        );
+        let history = Arc::new(Mutex::new(History::new()));
+        let events = Events::new(service.node().subscribe(EventFilter::all()), Some(service));
+        let recording = history.clone();
         spawn("history", move || {
             while let Some(event) = events.next(&never()) {
                 if let Some(text) = details(&event) {
-                    let text = text.chars().take(VALUE_CHARS).collect();
-                    recording.lock().push((event.name(), event.peer_name(), text));
+                    recording.lock().add(&event, start_of(&text));
                 }
             }
+        })?;
+        let node = service.node().clone();
+        let recording = history.clone();
+        let started = SystemTime::now();
+        spawn("history-shared", move || {
+            shared_events::watch(&node, started, |change| recording.lock().add_shared(change));
         })?;
         Ok(history)
     }
 
-    fn push(&mut self, (event, name, text): (&'static str, Option<Name>, String)) {
+    /// Returns the latest events of a kind that follow the number `after`, in order. The kinds are
+    /// `members`, `keys` and `shared`, and anything else selects them all.
+    pub(super) fn latest(&self, kind: &str, after: u64) -> Vec<Recorded> {
+        let members = &self.members.events;
+        let queues = match kind {
+            "members" => vec![members],
+            "keys" => vec![&self.keys.events],
+            "shared" => vec![&self.shared.0, &self.shared_with_ttl.0],
+            _ => vec![members, &self.keys.events, &self.shared.0, &self.shared_with_ttl.0],
+        };
+        let latest = queues.into_iter().flat_map(|queue| queue.iter().rev().take(SHOWN));
+        let mut events: Vec<Recorded> = latest.filter(|it| it.number > after).cloned().collect();
+        events.sort_unstable_by_key(|event| event.number);
+        events
+    }
+
+    /// Returns the number of the last event.
+    pub(super) fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// Counts the member events of the last hour, or of as much of it as is known.
+    pub(super) fn counts(&self) -> Counts {
+        let period = self.members.complete_since.elapsed().min(PERIOD);
+        let now = Instant::now();
+        let mut events = BTreeMap::new();
+        for event in &self.members.events {
+            let is_from_join = self.ready.is_none_or(|ready| event.number < ready)
+                && event.event == EventKind::PeerAlive.as_str();
+            let is_in_period = event.at >= self.members.complete_since && now - event.at <= PERIOD;
+            if is_in_period && !is_from_join {
+                *events.entry(event.event).or_default() += 1;
+            }
+        }
+        Counts { period_ms: whole_milliseconds(period), events }
+    }
+
+    fn new() -> History {
+        let queue = || Queue { events: VecDeque::new(), complete_since: Instant::now() };
+        History {
+            last: 0,
+            members: queue(),
+            keys: queue(),
+            shared: SharedEvents::default(),
+            shared_with_ttl: SharedEvents::default(),
+            alive: BTreeMap::new(),
+            ready: None,
+        }
+    }
+
+    fn add(&mut self, event: &EventLine, text: String) {
+        let mut recorded = Recorded::new(event.name(), event.peer_name(), text);
+        match event {
+            EventLine::Node(Event::PeerAlive { peer, generation, .. }) => {
+                if self.alive.insert(*peer, *generation).is_some_and(|old| old != *generation) {
+                    recorded.event = "peer_restarted";
+                }
+            }
+            EventLine::Node(
+                Event::PeerFailed { peer, .. }
+                | Event::PeerLeft { peer, .. }
+                | Event::PeerForgotten { peer, .. },
+            ) => {
+                self.alive.remove(peer);
+            }
+            EventLine::Node(Event::Update { .. }) if self.ready.is_none() => return,
+            EventLine::Node(Event::Ready) => self.ready = Some(self.last + 1),
+            EventLine::Missed { .. } => {
+                // One of them may have been a leave or a failure.
+                self.alive.clear();
+                self.members.complete_since = recorded.at;
+                self.ready.get_or_insert(self.last + 1);
+            }
+            _ => {}
+        }
+        self.push(recorded);
+    }
+
+    fn add_shared(&mut self, change: SharedChange) {
+        self.last += 1;
+        let queue = if change.has_ttl { &mut self.shared_with_ttl } else { &mut self.shared };
+        queue.push(self.last, change);
+    }
+
+    fn push(&mut self, event: Recorded) {
         self.last += 1;
         let is_key = [EventKind::Update, EventKind::Delete, EventKind::Expire]
             .iter()
-            .any(|kind| kind.as_str() == event);
+            .any(|kind| kind.as_str() == event.event);
         let queue = if is_key { &mut self.keys } else { &mut self.members };
-        if queue.len() == EVENTS {
-            queue.pop_front();
+        if queue.events.len() == EVENTS
+            && let Some(dropped) = queue.events.pop_front()
+        {
+            queue.complete_since = queue.complete_since.max(dropped.at);
         }
-        queue.push_back(Recorded {
-            number: self.last,
-            time: UNIX_EPOCH.elapsed().map_or(0, grapevine_embed::whole_milliseconds),
-            event,
-            name,
-            text,
-        });
-    }
-
-    /// Returns the events after this number, in order, and the number of the last one.
-    pub(super) fn after(&self, number: u64) -> (Vec<Recorded>, u64) {
-        let mut events: Vec<Recorded> = self
-            .members
-            .iter()
-            .chain(&self.keys)
-            .filter(|event| event.number > number)
-            .cloned()
-            .collect();
-        events.sort_unstable_by_key(|event| event.number);
-        (events, self.last)
+        queue.events.push_back(Recorded { number: self.last, ..event });
     }
 }
 
@@ -125,14 +207,32 @@ fn details(event: &EventLine) -> Option<String> {
 mod tests {
     use super::*;
 
+    fn push(history: &mut History, event: &'static str, count: usize) {
+        for _ in 0..count {
+            history.push(Recorded::new(event, None, String::new()));
+        }
+    }
+
     #[test]
     fn busy_key_does_not_displace_a_failure() {
-        let mut history = History::default();
-        history.push(("peer_failed", None, String::new()));
-        (0..2 * EVENTS).for_each(|_| history.push(("update", None, String::new())));
-        let (events, last) = history.after(0);
-        assert_eq!((events.len(), events[0].event, last), (EVENTS + 1, "peer_failed", 2_001));
-        assert_eq!(history.after(2_000).0.len(), 1);
+        let mut history = History::new();
+        push(&mut history, "peer_failed", 1);
+        push(&mut history, "update", 2 * EVENTS);
+        let events = history.latest("all", 0);
+        assert_eq!((events.len(), events[0].event), (SHOWN + 1, "peer_failed"));
+        assert_eq!(history.latest("all", 2_000).len(), 1);
+    }
+
+    #[test]
+    fn counted_period_starts_after_the_events_that_were_dropped_or_missed() {
+        let mut history = History::new();
+        push(&mut history, "peer_failed", 1);
+        let dropped = history.members.events[0].at;
+        push(&mut history, "peer_left", EVENTS);
+        assert_eq!(history.members.complete_since, dropped);
+        assert_eq!(history.counts().events, BTreeMap::from([("peer_left", EVENTS)]));
+        history.add(&EventLine::Missed { count: 1 }, String::new());
+        assert_eq!(history.members.complete_since, history.members.events[EVENTS - 1].at);
     }
 
     #[test]

@@ -5,9 +5,13 @@
 //! second, so that clients share the work.
 
 mod access;
+mod filter;
 mod history;
 mod pages;
+mod recorded;
 mod server;
+mod shared_events;
+mod values;
 
 pub use access::read_token;
 pub use server::HttpServer;

@@ -14,24 +14,34 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::http::history::{History, Recorded};
+use crate::http::filter;
+use crate::http::history::{Counts, History};
+use crate::http::recorded::Recorded;
+use crate::http::values::{listed, without_quotes};
 use crate::plain::printable_json;
 use crate::protocol::MemberLine;
 
 const JSON: &str = "application/json";
 /// How long metrics and lists are cached, since they are expensive to compute in a large cluster.
 const FRESH: Duration = Duration::from_secs(1);
-/// The maximum number of entries shown for a member, and the maximum length of a value in
-/// characters.
+/// The maximum number of entries shown for a member.
 const ENTRIES: usize = 1_000;
-const VALUE_CHARS: usize = 2_000;
-/// The same limits for the keys shown in the member list.
+/// The same limit for the keys shown in the member list.
 const LISTED_KEYS: usize = 8;
-const LISTED_CHARS: usize = 200;
 /// The maximum number of matching keys and actions that the list shows for each member.
 const LISTED_OFFERS: usize = 3;
 /// The maximum number of shared keys in a response.
 const SHARED_ENTRIES: usize = 200;
+const SCRIPTS: [(&str, &str); 8] = [
+    ("/page.js", include_str!("page/page.js")),
+    ("/agent.mjs", include_str!("page/agent.mjs")),
+    ("/dom.mjs", include_str!("page/dom.mjs")),
+    ("/events.mjs", include_str!("page/events.mjs")),
+    ("/format.mjs", include_str!("page/format.mjs")),
+    ("/members.mjs", include_str!("page/members.mjs")),
+    ("/shared.mjs", include_str!("page/shared.mjs")),
+    ("/values.mjs", include_str!("page/values.mjs")),
+];
 
 /// A response without its headers.
 pub(super) struct Response {
@@ -104,6 +114,9 @@ struct State<'a> {
     cluster: String,
     health: Health,
     members: &'a RawValue,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    filter_error: Option<&'a RawValue>,
+    counts: Counts,
     events: Vec<Recorded>,
     /// The number of the last event.
     last: u64,
@@ -115,6 +128,8 @@ struct ListedMember {
     line: MemberLine,
     #[serde(skip_serializing_if = "Option::is_none")]
     offers: Option<Offers>,
+    /// Whether the member matches the filter.
+    matches: bool,
 }
 
 /// The keys and actions of a member that match a search.
@@ -166,12 +181,12 @@ impl Pages {
             let found = form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name);
             found.map(|(_, value)| value).unwrap_or_default()
         };
+        if let Some((_, script)) = SCRIPTS.iter().find(|(name, _)| *name == path) {
+            return Response::new("text/javascript; charset=utf-8", *script);
+        }
         match path {
             "/" => Response::new("text/html; charset=utf-8", include_str!("page/index.html")),
             "/page.css" => Response::new("text/css; charset=utf-8", include_str!("page/page.css")),
-            "/page.js" => {
-                Response::new("text/javascript; charset=utf-8", include_str!("page/page.js"))
-            }
             "/metrics" => {
                 let text = self
                     .metrics
@@ -185,40 +200,68 @@ impl Pages {
             }
             "/state" => {
                 let after = parameter("after").parse().unwrap_or(0);
-                self.state(after, &parameter("keys"), &parameter("offers"))
+                let members =
+                    self.members(&parameter("filter"), &parameter("keys"), &parameter("offers"));
+                self.state(&members, &parameter("kind"), after)
             }
             "/shared" => self.shared_keys(&parameter("prefix")),
+            "/shared/value" => self.shared_value(&parameter("key"), &parameter("version")),
+            "/shared/history" => self.key_history(&parameter("key")),
+            "/member/value" => {
+                let value = self.service.node().value(&*parameter("peer"), &parameter("key"));
+                whole(value.as_ref())
+            }
             "/member" => self.member(Name::from(&*parameter("peer"))),
             _ => Response::error("404 Not Found", "no such page; try /, /metrics or /health"),
         }
     }
 
-    fn state(&self, after: u64, keys: &str, search: &str) -> Response {
+    /// Returns a JSON array of the member list, and what is wrong with the filter, if anything.
+    fn members(&self, filter: &str, keys: &str, search: &str) -> Arc<str> {
         let node = self.service.node();
-        let members = self.members.get(&format!("{keys:?} {search:?}"), || {
+        self.members.get(&format!("{filter:?} {keys:?} {search:?}"), || {
+            let members = node.members(MemberFilter::all());
+            let found = filter::apply(node, filter);
+            let error = found.as_ref().err().cloned();
+            let (matching, filtered_keys) = found.unwrap_or_default();
             let mut offers = self.offers(search);
-            let keys: Vec<String> = keys.split(',').take(LISTED_KEYS).map(Into::into).collect();
+            let keys = keys.split(',').filter(|key| !key.is_empty()).map(Into::into);
+            let keys: Vec<String> = keys.chain(filtered_keys).take(LISTED_KEYS).collect();
             let line = |info: Member| {
                 let offers = offers.remove(&info.peer);
+                let matches = matching.contains(&info.peer);
                 let mut line = MemberLine::new(node, info, &keys);
                 for value in line.values.values_mut() {
-                    *value = as_text(&without_quotes(value), LISTED_CHARS);
+                    *value = listed(&without_quotes(value));
                 }
-                ListedMember { line, offers }
+                ListedMember { line, offers, matches }
             };
-            let lines: Vec<ListedMember> =
-                node.members(MemberFilter::all()).into_iter().map(line).collect();
-            serde_json::to_string(&lines).unwrap_or_default()
-        });
-        let (events, last) = self.history.lock().after(after);
-        let cluster = node.cluster();
-        let health = node.health();
-        match serde_json::from_str(&members) {
-            Ok(members) => {
-                Response::json(&State { peer: node.addr(), cluster, health, members, events, last })
-            }
-            Err(error) => Response::error("500 Internal Server Error", &error.to_string()),
-        }
+            let lines: Vec<ListedMember> = members.into_iter().map(line).collect();
+            serde_json::to_string(&(lines, error)).unwrap_or_default()
+        })
+    }
+
+    fn state(&self, members: &str, kind: &str, after: u64) -> Response {
+        let node = self.service.node();
+        let (members, filter_error) = match serde_json::from_str(members) {
+            Ok(parts) => parts,
+            Err(error) => return Response::error("500 Internal Server Error", &error.to_string()),
+        };
+        let history = self.history.lock();
+        let events = history.latest(kind, after);
+        let counts = history.counts();
+        let last = history.last();
+        drop(history);
+        Response::json(&State {
+            peer: node.addr(),
+            cluster: node.cluster(),
+            health: node.health(),
+            members,
+            filter_error,
+            counts,
+            events,
+            last,
+        })
     }
 
     /// Finds the live members with keys that start with `search`, or with actions whose patterns
@@ -245,13 +288,35 @@ impl Pages {
         let text = self.shared_keys.get(prefix, || {
             let (mut first, count) = self.shared.list_first(prefix, SHARED_ENTRIES);
             for entry in &mut first {
-                entry.value = as_text(&entry.value.to_string(), LISTED_CHARS);
+                entry.value = listed(&entry.value.to_string());
             }
             let now_ms = unix_milliseconds(SystemTime::now());
             let list = SharedList { first, count, now_ms };
             printable_json(serde_json::to_string(&list).unwrap_or_default())
         });
         Response::new(JSON, text.to_string())
+    }
+
+    /// Returns a key's current value, or the one in its history with this version.
+    fn shared_value(&self, key: &str, version: &str) -> Response {
+        if version.is_empty() {
+            return whole(self.shared.value(key).as_ref());
+        }
+        let changes = self.shared.history(key).map(|it| it.changes).unwrap_or_default();
+        whole(changes.iter().filter(|it| it.version == version).find_map(|it| it.value.as_ref()))
+    }
+
+    fn key_history(&self, key: &str) -> Response {
+        if let Err(error) = self.shared.wait_readable(Duration::ZERO) {
+            return Response::error("503 Service Unavailable", &error.to_string());
+        }
+        let Some(mut history) = self.shared.history(key) else {
+            return Response::error("503 Service Unavailable", "the agent is stopping");
+        };
+        for value in history.changes.iter_mut().filter_map(|change| change.value.as_mut()) {
+            *value = listed(&value.to_string());
+        }
+        Response::json(&history)
     }
 
     fn member(&self, name: Name) -> Response {
@@ -266,7 +331,7 @@ impl Pages {
         };
         let peer = info.peer;
         let entries = node.first_entries(peer.into(), ENTRIES).into_iter().map(|mut entry| {
-            entry.value = as_text(&entry.value.to_string(), VALUE_CHARS);
+            entry.value = listed(&entry.value.to_string());
             entry
         });
         let services =
@@ -280,7 +345,7 @@ impl Offers {
     fn add(&mut self, text: impl FnOnce() -> String) {
         self.count += 1;
         if self.first.len() < LISTED_OFFERS {
-            self.first.push(as_text(&text(), LISTED_CHARS));
+            self.first.push(listed(&text()));
         }
     }
 }
@@ -292,15 +357,10 @@ fn has_pairs(pattern: &Pattern, search: &str) -> bool {
     pairs.all(|pair| pair.is_empty() || pattern.contains(&format!(",{pair},")))
 }
 
-fn without_quotes(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
-}
-
-/// Truncates a string for display on the web page.
-fn as_text(text: &str, chars: usize) -> Value {
-    let mut start: String = text.chars().take(chars).collect();
-    if start.len() < text.len() {
-        start.push('…');
+/// Returns a whole value as a string, because JavaScript would round the numbers in it.
+fn whole(value: Option<&Value>) -> Response {
+    match value {
+        Some(value) => Response::json(&value.to_string()),
+        None => Response::error("404 Not Found", "no such value; it may have been removed"),
     }
-    Value::encode(&start).unwrap_or_else(|_| Value::from_msgpack([]))
 }

@@ -118,6 +118,41 @@ fn page_shows_a_bounded_part_of_the_shared_keys() {
 }
 
 #[test]
+fn whole_values_are_fetched_on_demand_also_from_the_history() {
+    let values = ["old", "new"].map(|end| "x".repeat(300) + end);
+    let (agent, addr) = start(&["--set", &format!("k={}", values[0])]);
+    for value in &values {
+        agent.connect().done(json!({"do": "shared_set", "key": "k", "value": value, "note": "n"}));
+    }
+    let [old, new] = values.map(|value| format!("\"{value}\""));
+    let history = json_of(addr, "/shared/history?key=k");
+    let first = &history["changes"][0];
+    assert!(has(first, &json!({"value": format!("{}…", &old[..200]), "note": "n"})), "{history}");
+    let version = first["version"].as_str().unwrap();
+    assert_eq!(json_of(addr, &format!("/shared/value?key=k&version={version}")), old);
+    assert_eq!(json_of(addr, "/shared/value?key=k"), new);
+    assert_eq!(json_of(addr, &format!("/member/value?key=k&peer={}", agent.peer)), old);
+    assert_eq!(get(addr, "/shared/value?key=k&version=other", "").0, 404);
+}
+
+#[test]
+fn what_an_agent_finds_when_it_joins_is_no_change() {
+    let (first, _) = start(&["--set", "role=web"]);
+    first.connect().done(json!({"do": "shared_set", "key": "old", "value": 1}));
+    let (_second, addr) = start(&["--seed", &first.peer]);
+    until("the join", || json_of(addr, "/health")["health"] == "joined");
+    let events = || json_of(addr, "/state?kind=shared")["events"].take();
+    let mut count = 0;
+    until("a change", || {
+        count += 1;
+        first.connect().done(json!({"do": "shared_set", "key": "new", "value": count}));
+        events() != json!([])
+    });
+    assert!(events().as_array().unwrap().iter().all(|event| event["key"] == "new"));
+    assert_eq!(json_of(addr, "/state")["counts"]["events"]["peer_alive"], Value::Null);
+}
+
+#[test]
 fn metrics_are_those_of_the_node_and_the_service() {
     let (_agent, addr) = start(&[]);
     let (_, text) = get(addr, "/metrics", "");
@@ -163,7 +198,15 @@ fn only_this_host_can_read_without_a_token() {
 #[test]
 fn encrypted_cluster_shows_no_values_without_a_token() {
     let (agent, addr) = start(&["--set", "password=secret"]);
-    let paths = ["/", "/shared", "/state?keys=password", &format!("/member?peer={}", agent.peer)];
+    let paths = [
+        "/",
+        "/shared",
+        "/state?keys=password",
+        &format!("/member?peer={}", agent.peer),
+        &format!("/member/value?peer={}&key=password", agent.peer),
+        "/shared/value?key=password",
+        "/shared/history?key=password",
+    ];
     assert!(get(addr, paths[3], "").1.contains("secret"));
     agent.run(&["keyring", "add", key_file().to_str().unwrap()]).done();
     for path in paths {

@@ -1,0 +1,223 @@
+'use strict'
+// Uses the agent's web page in Chromium. `.ci/page` runs this. With SCREENSHOTS set to a directory,
+// it leaves pictures of the page there.
+
+const assert = require('node:assert/strict')
+const { writeFileSync } = require('node:fs')
+const { join } = require('node:path')
+const { after, before, describe, test } = require('node:test')
+const { directory, launchBrowser, openTab, startAgent } = require('./support')
+
+const HOSTILE = '<img src=x onerror=alert(1)>'
+/** @param {string} end */
+const flag = (end) => JSON.stringify({ customers: 'acme,globex,initech,'.repeat(11), mode: end })
+
+describe('the web page', () => {
+  /** @type {import('puppeteer-core').Browser} */
+  let browser
+  before(async () => (browser = await launchBrowser()))
+  after(() => browser.close())
+
+  /**
+   * @param {import('node:test').TestContext} t
+   * @param {{http: string}} agent
+   */
+  async function open(t, agent, rest = '') {
+    const tab = await openTab(t, browser)
+    await tab.page.goto(`http://${agent.http}/${rest}`)
+    await tab.shows('#self', /sees it/)
+    return tab
+  }
+
+  test('shows whole values, and follows a change at their end', async (t) => {
+    const agent = await startAgent(t, { name: 'a', set: `own=${flag('own')}` })
+    agent.run(['shared', 'set', 'flag', flag('old')])
+    const { shows, click } = await open(t, agent)
+    await click('#shared-keys button')
+    await shows('#shared-keys', /"old"\}/)
+    agent.run(['shared', 'set', 'flag', flag('new')])
+    await shows('#shared-keys', /"new"\}/)
+    await click('#members button')
+    await click('#member-keys button')
+    await shows('#member-keys', /"own"\}/)
+  })
+
+  test("shows a key's history and its changes as events, all as text", async (t) => {
+    const agent = await startAgent(t, { name: 'a' })
+    agent.run(['shared', 'set', HOSTILE, flag(HOSTILE)])
+    const { page, shows, click } = await open(t, agent)
+    await page.select('#kind', 'all')
+    await shows('#events', /a set the shared key <img/)
+    await agent.request({ do: 'shared_delete', key: HOSTILE, note: `why ${HOSTILE}` })
+    await shows('#events', /a deleted the shared key <img.*\nwhy <img/)
+    agent.run(['shared', 'set', 'lease', '1', '--ttl', '2s'])
+    await shows('#events', /Expired: the shared key lease/)
+    await click('#events a[data-history^="<img"]')
+    await shows('#history', /since .*deleted by a.*why <img.*set by a/s)
+    await click('#history-changes button')
+    await shows('#history-changes', /"mode":"<img/)
+    assert.equal(await page.$('img'), null)
+  })
+
+  test('marks a lost write in the history', async (t) => {
+    const first = await startAgent(t, { name: 'a' })
+    const second = await startAgent(t, { name: 'b' })
+    first.run(['shared', 'set', 'flag', '1'])
+    second.run(['shared', 'set', 'flag', '2'])
+    first.run(['join', second.peer])
+    const { shows } = await open(t, first, '?history=flag')
+    await shows('#history-changes', /set by b.*set by a.*Lost/s)
+  })
+
+  test('keeps a flag among the events beside an import and keys with a TTL', async (t) => {
+    const source = await startAgent(t)
+    const keys = Array.from({ length: 250 }, (_, n) => `k/${n}`)
+    for (const key of keys) await source.request({ do: 'shared_set', key, value: 1 })
+    const agent = await startAgent(t, { name: 'a' })
+    agent.run(['shared', 'set', 'flag', 'true'])
+    agent.run(['shared', 'import', '-'], source.run(['shared', 'export']))
+    for (const key of keys) await agent.request({ do: 'shared_set', key: `t${key}`, value: 1, ttl_ms: 60_000 })
+    const { page, shows } = await open(t, agent)
+    await page.select('#kind', 'all')
+    await shows('#events', /tk\/.*more changes to shared keys.*set the shared key flag = true/s)
+  })
+
+  test('shows a failure after the agent has restarted unnoticed, and the period of the counts', async (t) => {
+    const agent = await startAgent(t)
+    const { page, shows } = await open(t, agent)
+    await shows('#hour', /In the last \d+ (s|min) .* 0 failed/)
+    await page.setOfflineMode(true)
+    await agent.kill()
+    const restarted = await startAgent(t, { bind: agent.peer, http: agent.http })
+    const other = await startAgent(t, { name: 'b', seed: restarted.peer })
+    const witness = await open(t, restarted)
+    await witness.shows('#events', /b is alive/)
+    await other.kill()
+    await page.bringToFront()
+    await page.setOfflineMode(false)
+    await shows('#hour', / 1 failed/)
+    await shows('#events', /b has failed/)
+  })
+
+  test('keeps a warning with the age of its data in view', async (t) => {
+    const agent = await startAgent(t)
+    for (let n = 0; n < 20; n++) await agent.request({ do: 'shared_set', key: `k/${n}`, value: n })
+    const { page, shows, click } = await open(t, agent)
+    await page.setViewport({ width: 375, height: 400 })
+    /** @param {string} selector */
+    const isOnTop = (selector) =>
+      page.$eval(selector, (warning) => {
+        const { x, y } = warning.getBoundingClientRect()
+        return warning.ownerDocument.elementFromPoint(x + 10, y + 10) === warning
+      })
+    const color = () => page.evaluate(`getComputedStyle(document.querySelector('#members .state')).color`)
+    const healthy = await color()
+    await page.evaluate('scrollTo(0, 10000)')
+    agent.child.kill('SIGSTOP')
+    // It says that it is waiting only until the request times out.
+    await shows('body > .problem', /This data is \d+ s old. Waiting/)
+    assert.ok(await isOnTop('body > .problem'))
+    assert.notEqual(await color(), healthy)
+    agent.child.kill('SIGCONT')
+    await page.waitForSelector('body > .problem', { hidden: true })
+    await click('#members button')
+    await agent.kill()
+    await shows('#member .problem', /This data is \d+ s old. No response/)
+    assert.ok(await isOnTop('#member .problem'))
+  })
+
+  test('tells a crash from a join, and warns of duplicates and suspects', async (t) => {
+    // The members stay suspected, because an isolated node waits this many intervals.
+    const patient = { 'detector-isolation': '1000' }
+    const agent = await startAgent(t, { name: 'a', ...patient })
+    const options = { name: 'b', seed: agent.peer, ...patient }
+    const crashing = await startAgent(t, options)
+    const { page, shows } = await open(t, agent)
+    await shows('#events', /b is alive/)
+    await crashing.kill()
+    const other = await startAgent(t, { ...options, bind: crashing.peer })
+    await shows('#events', /b restarted without leaving/)
+    const duplicate = await startAgent(t, options)
+    /** @param {string} selector */
+    const color = (selector) => page.evaluate(`getComputedStyle(document.querySelector('${selector}')).color`)
+    await shows('#members .duplicate .state', /duplicate/)
+    const healthy = await color('#members .alive .state')
+    assert.notEqual(await color('#members .duplicate .state'), healthy)
+    assert.notEqual(await color('#health'), healthy)
+    for (const { child } of [other, duplicate]) child.kill('SIGSTOP')
+    await shows('#members .suspected .state', /suspected/)
+    assert.notEqual(await color('#members .suspected .state'), healthy)
+  })
+
+  test('finds the members that the CLI finds', async (t) => {
+    const set = ['team=Data Platform', 'tags=a,b', 'role=web', 'port=80', `long=${flag('end')}`]
+    const agent = await startAgent(t, { name: 'first', set })
+    await startAgent(t, { name: 'second', seed: agent.peer, set: ['team=Data', 'tags=a'] })
+    const { page, shows } = await open(t, agent)
+    const filters = [...set.map((it) => [it]), ['role="web"'], ['port:=80'], ['port'], set.slice(0, 3)]
+    for (const filter of filters) {
+      const { members } = JSON.parse(agent.run(['members', '--json', ...filter]))
+      assert.deepEqual(members.map(({ name }) => name), ['first'])
+      await page.goto(`http://${agent.http}/?${new URLSearchParams({ filter: filter.join(' ') })}`)
+      await shows('#shown', /^1 of 2$/)
+      await shows('#members .name', /first/)
+    }
+    await page.goto(`http://${agent.http}/`)
+    await page.type('#filter', 'role!=web')
+    await shows('#shown', /`role!=web` is not supported/)
+  })
+
+  test('keeps selected text while the page around it changes', async (t) => {
+    const agent = await startAgent(t)
+    agent.run(['shared', 'set', 'b', 'selected', '--ttl', '50s'])
+    const { page, shows } = await open(t, agent)
+    const before = await shows('#shared-keys .expires', /in \d+ s/)
+    await page.evaluate(`getSelection().selectAllChildren(document.querySelector('#shared-keys .value'))`)
+    agent.run(['shared', 'set', 'a', 'above'])
+    await shows('#shared-keys', /above/)
+    await shows('#shared-keys [data-id=b] .expires', new RegExp(`^(?!${before})`))
+    assert.equal(await page.evaluate('String(getSelection())'), '"selected"')
+  })
+
+  test('names the cause of a 401, and opens with a stray % in its address', async (t) => {
+    const file = join(directory(t), 'token')
+    writeFileSync(file, 'the-first-long-token', { mode: 0o600 })
+    const agent = await startAgent(t, { 'http-token-file': file })
+    const { page, shows } = await openTab(t, browser)
+    await page.authenticate({ username: 'any', password: 'the-first-long-token' })
+    await page.goto(`http://${agent.http}/#100%`)
+    await shows('#member', /100%.*no such member/s)
+    await shows('#self', /sees it/)
+    writeFileSync(file, 'the-second-long-token')
+    await shows('#member .problem', /status 401: send the token/)
+  })
+
+  test('has readable values on a phone', async (t) => {
+    const agent = await startAgent(t, { name: 'web-1', set: 'role=web' })
+    await startAgent(t, { name: 'db-1', seed: agent.peer, set: 'role=db' })
+    for (const mode of ['off', 'on']) {
+      await agent.request({ do: 'shared_set', key: 'flags/checkout', value: JSON.parse(flag(mode)), note: `ada: turn it ${mode}` })
+    }
+    agent.run(['shared', 'set', 'maintenance', 'true', '--ttl', '1h'])
+    const { page, shows, click } = await open(t, agent, '?keys=role')
+    /** @param {string} name */
+    const picture = async (name) => {
+      const { SCREENSHOTS } = process.env
+      if (SCREENSHOTS) await page.screenshot({ path: join(SCREENSHOTS, `page-${name}.png`), fullPage: name === 'phone' })
+    }
+    await page.select('#kind', 'all')
+    await click('#shared-keys button')
+    await shows('#shared-keys', /"on"\}/)
+    await page.setViewport({ width: 1280, height: 900 })
+    await picture('desktop')
+    await page.setViewport({ width: 375, height: 700 })
+    await picture('phone')
+    await click('#shared-keys a')
+    await shows('#history', /turn it off/)
+    await picture('phone-history')
+    for (const table of ['#shared-keys', '#history-changes']) {
+      assert.ok((await page.$eval(`${table} .value`, (value) => value.clientWidth)) > 280, table)
+    }
+    assert.equal(await page.evaluate('document.documentElement.scrollWidth'), 375)
+  })
+})

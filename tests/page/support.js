@@ -1,0 +1,101 @@
+'use strict'
+// Starts agents, and opens their pages in Chromium.
+
+const { execFileSync, spawn } = require('node:child_process')
+const { once } = require('node:events')
+const { mkdtempSync, rmSync } = require('node:fs')
+const { connect } = require('node:net')
+const { tmpdir } = require('node:os')
+const { join } = require('node:path')
+const { createInterface } = require('node:readline')
+const puppeteer = require('puppeteer-core')
+
+const GRAPEVINE = process.env.GRAPEVINE ?? 'grapevine'
+const ANY = '127.0.0.1:0'
+
+/** @typedef {import('node:test').TestContext} TestContext */
+
+function launchBrowser() {
+  const executablePath = execFileSync('sh', ['-c', 'command -v chromium'], { encoding: 'utf8' }).trim()
+  // No name resolves, so that the browser can only reach the agents.
+  const args = ['--no-sandbox', '--disable-gpu', '--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1']
+  return puppeteer.launch({ executablePath, args, pipe: true })
+}
+
+/**
+ * Returns a directory that lasts until the test ends.
+ * @param {TestContext} t
+ */
+function directory(t) {
+  const path = mkdtempSync(join(tmpdir(), 'page-'))
+  t.after(() => rmSync(path, { recursive: true, force: true, maxRetries: 5 }))
+  return path
+}
+
+/**
+ * Starts an agent that is killed when the test ends.
+ * @param {TestContext} t
+ * @param {Record<string, string | string[]>} options
+ */
+async function startAgent(t, options = {}) {
+  const kill = async () => {
+    if (child.kill('SIGKILL')) await once(child, 'exit')
+  }
+  t.after(kill)
+  const control = join(directory(t), 'control')
+  const all = { bind: ANY, http: ANY, interval: '200ms', control, ...options }
+  const args = Object.entries(all).flatMap(([name, values]) => [values].flat().flatMap((it) => [`--${name}`, it]))
+  const child = spawn(GRAPEVINE, ['agent', '--json', ...args], { stdio: ['ignore', 'pipe', 'pipe'] })
+  let log = ''
+  child.stderr.on('data', (text) => (log += text))
+  const started = await new Promise((resolve, reject) => {
+    createInterface(child.stdout).once('line', (line) => resolve(JSON.parse(line)))
+    child.once('close', () => reject(new Error(`the agent has ended: ${log}`)))
+  })
+  /**
+   * @param {string[]} command
+   * @param {string} [input]
+   */
+  const run = (command, input) =>
+    execFileSync(GRAPEVINE, [...command, '--control', control], { input, encoding: 'utf8', stdio: 'pipe' })
+  /** @param {object} fields */
+  const request = async (fields) => {
+    const socket = connect(control)
+    socket.write(`${JSON.stringify({ id: 1, ...fields })}\n`)
+    const [line] = await once(createInterface(socket), 'line')
+    socket.destroy()
+    if (!JSON.parse(line).ok) throw new Error(line)
+  }
+  run(['wait-joined'])
+  return { peer: started.peer, http: started.http, child, kill, run, request }
+}
+
+/**
+ * Returns a tab with functions that wait for its content.
+ * @param {TestContext} t
+ * @param {import('puppeteer-core').Browser} browser
+ */
+async function openTab(t, browser) {
+  const page = await browser.newPage()
+  t.after(() => page.close())
+  /**
+   * Waits until the visible text of the first element with this selector matches.
+   * @param {string} selector
+   * @param {RegExp} pattern
+   * @returns {Promise<string>}
+   */
+  const shows = async (selector, pattern) => {
+    const read = `document.querySelector(${JSON.stringify(selector)})?.innerText`
+    try {
+      const found = `(text => ${pattern}.test(text) && text)(${read})`
+      return await (await page.waitForFunction(found, { polling: 50 })).jsonValue()
+    } catch (cause) {
+      throw new Error(`${selector} doesn't match ${pattern}: ${await page.evaluate(read)}`, { cause })
+    }
+  }
+  /** @param {string} selector */
+  const click = async (selector) => (await page.waitForSelector(selector)).click()
+  return { page, shows, click }
+}
+
+module.exports = { directory, launchBrowser, openTab, startAgent }
