@@ -2,7 +2,7 @@
 
 mod backup;
 mod discovery;
-mod filter;
+pub mod filter;
 mod history;
 mod keyring;
 mod link;
