@@ -123,7 +123,8 @@ pub const NODE: &[Field<Config>] = setting_fields! {
     "limits.keys", COUNT => limits.keys,
         "The maximum number of keys per member, 1 to 1048576.";
     "limits.value_bytes", COUNT => limits.value_bytes,
-        "The maximum encoded size of a value, 1 byte to 16 MiB.";
+        "The maximum encoded size of a value, 1 byte to 16 MiB. For a shared key, only the \
+         writer's applies.";
     "limits.map_bytes", COUNT => limits.map_bytes,
         "The memory limit for one member's map in bytes, 1 KiB to 4 GiB.";
     "limits.total_bytes", COUNT => limits.total_bytes,

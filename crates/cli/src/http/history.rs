@@ -129,7 +129,8 @@ impl History {
         let mut recorded = Recorded::new(event.name(), event.peer_name(), text);
         match event {
             EventLine::Node(Event::PeerAlive { peer, generation, .. }) => {
-                if self.alive.insert(*peer, *generation).is_some_and(|old| old != *generation) {
+                let earlier = self.alive.insert(*peer, *generation);
+                if earlier.is_some_and(|old| old != *generation) {
                     recorded.event = "peer_restarted";
                 }
             }
