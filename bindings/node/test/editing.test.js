@@ -36,6 +36,15 @@ async function fakeAgent(t, { features, answer = () => ({}) }) {
   return agent
 }
 
+test('the deadline of a write allows for the writes that are ahead of it', async (t) => {
+  const agent = await fakeAgent(t, { features: ['shared_edits'], answer: () => undefined })
+  const node = await attach(t, { control: agent.control })
+  const sentAt = Date.now()
+  const writes = Array.from({ length: 500 }, (_, n) => node.shared.set(`${n}`, n, { timeout: 2000 }))
+  await Promise.allSettled(writes)
+  assert.ok(agent.writes[499].deadline_ms > sentAt + 2700)
+})
+
 const WAYS_TO_GIVE_UP = {
   'its timeout': { patience: TIMEOUT_MS, timeout: 100 },
   'an outage': { patience: 2000, timeout: Infinity },
