@@ -9,11 +9,13 @@ use crate::value::Value;
 ///
 /// A table only moves on to later records, so if the winner's writer had seen the loser, it would
 /// have replaced that or something later. Writes with a TTL don't say what they have replaced, and
-/// neither do those of members that lack the field, so those never count.
+/// neither do those of members that lack the field, so those never count. Nor does the deletion of
+/// a key with a TTL, because the writer may have seen its tombstone and dropped it.
 pub(super) fn is_lost(loser: &SharedRecord, winner: &SharedRecord) -> bool {
     let Some(seen) = winner.remarks().seen else { return false };
     seen < loser.stamp().timestamp
         && loser.remarks().seen.is_some()
+        && loser.is_permanent()
         && loser.stamp().writer != winner.stamp().writer
         && !have_the_same_effect(loser, winner)
 }

@@ -94,33 +94,31 @@ impl SharedKeys {
     /// only renew a TTL are left out. Not public API.
     #[doc(hidden)]
     pub fn history(&self, key: &str) -> Option<KeyHistory> {
-        let (since, records) = self.node.with_core(|core, _| {
+        let (since, rows) = self.node.with_core(|core, _| {
             core.layer::<History>().map(|history| history.of(key, core.table().get(key)))
         })?;
         let change = |index: usize| {
-            let previous = index.checked_sub(1).map(|index| &records[index]);
-            PastChange::new(previous, &records[index], records.get(index + 1))
+            let (kind, record) = &rows[index];
+            PastChange::new(*kind, record, rows.get(index + 1).map(|(_, next)| next))
         };
-        Some(KeyHistory {
-            since: time_of(since),
-            changes: (0..records.len()).map(change).collect(),
-        })
+        Some(KeyHistory { since: time_of(since), changes: (0..rows.len()).map(change).collect() })
+    }
+}
+
+impl PastKind {
+    fn of(replaced: Option<&SharedRecord>, record: &SharedRecord) -> PastKind {
+        match replaced.filter(|replaced| replaced.is_same_write(record)) {
+            _ if !record.is_tombstone() => PastKind::Set,
+            Some(value) if has_ttl(value) => PastKind::Expired,
+            Some(value) if !value.is_tombstone() => PastKind::Removed,
+            _ if record.is_deletion() => PastKind::Deleted,
+            _ => PastKind::Removed,
+        }
     }
 }
 
 impl PastChange {
-    fn new(
-        previous: Option<&SharedRecord>,
-        record: &SharedRecord,
-        next: Option<&SharedRecord>,
-    ) -> PastChange {
-        let has_expired = previous.is_some_and(|it| has_ttl(it) && it.is_same_write(record));
-        let change = match record.content() {
-            Some(_) => PastKind::Set,
-            None if has_expired => PastKind::Expired,
-            None if record.is_deletion() => PastKind::Deleted,
-            None => PastKind::Removed,
-        };
+    fn new(change: PastKind, record: &SharedRecord, next: Option<&SharedRecord>) -> PastChange {
         PastChange {
             change,
             value: record.content().map(Value::from_msgpack),
@@ -148,6 +146,7 @@ struct Row {
     number: u64,
     /// When it was recorded, in microseconds since 1970.
     recorded: u64,
+    kind: PastKind,
     record: SharedRecord,
 }
 
@@ -156,20 +155,27 @@ impl History {
         if replaced.is_none() && self.latest(key).is_none() {
             return;
         }
-        for record in replaced.iter().chain([record]) {
-            if let Some(latest) = self.latest(key)
-                && is_same_change(&latest.record, record)
-            {
-                // An expiry refers to the last renewal.
-                let number = latest.number;
-                self.lasting.replace(key, number, record);
-                self.fleeting.replace(key, number, record);
-                continue;
-            }
-            self.count += 1;
-            let pool = if record.is_permanent() { &mut self.lasting } else { &mut self.fleeting };
-            pool.push(key, Row { number: self.count, recorded: now, record: record.clone() });
+        if let Some(replaced) = replaced {
+            self.add(key, None, replaced, now);
         }
+        self.add(key, replaced.as_ref(), record, now);
+        if replaced.iter().chain([record]).any(|it| !is_lasting(None, it))
+            && let Some(kept) = self.lasting.keys.get_mut(key)
+        {
+            kept.has_had_ttl = true;
+        }
+    }
+
+    fn add(&mut self, key: &Key, replaced: Option<&SharedRecord>, record: &SharedRecord, now: u64) {
+        if self.latest(key).is_some_and(|latest| is_same_change(&latest.record, record)) {
+            return;
+        }
+        self.count += 1;
+        let kind = PastKind::of(replaced, record);
+        let row = Row { number: self.count, recorded: now, kind, record: record.clone() };
+        let pool =
+            if is_lasting(replaced, record) { &mut self.lasting } else { &mut self.fleeting };
+        pool.push(key, row);
     }
 
     fn latest(&self, key: &str) -> Option<&Row> {
@@ -178,20 +184,26 @@ impl History {
     }
 
     /// Returns how far back a key's history is complete, and its records.
-    fn of(&self, key: &str, current: Option<&SharedRecord>) -> (u64, Vec<SharedRecord>) {
+    fn of(
+        &self,
+        key: &str,
+        current: Option<&SharedRecord>,
+    ) -> (u64, Vec<(PastKind, SharedRecord)>) {
         let kept = [&self.lasting, &self.fleeting].map(|pool| pool.keys.get(key));
         let mut rows: Vec<&Row> = kept.iter().flatten().flat_map(|it| &it.rows).collect();
         rows.sort_by_key(|row| row.number);
-        let mut records: Vec<SharedRecord> = rows.iter().map(|row| row.record.clone()).collect();
-        if let Some(current) = current {
-            records.pop_if(|last| is_same_change(last, current));
-            records.push(current.clone());
+        let mut changes = Vec::from_iter(rows.iter().map(|row| (row.kind, row.record.clone())));
+        if let Some(current) = current
+            && !rows.last().is_some_and(|last| is_same_change(&last.record, current))
+        {
+            changes.push((PastKind::of(None, current), current.clone()));
         }
         let mut since = self.lasting.complete_since(key);
-        if !current.is_some_and(SharedRecord::is_permanent) {
+        let has_had_ttl = kept[0].is_some_and(|kept| kept.has_had_ttl);
+        if has_had_ttl || !current.is_some_and(|current| is_lasting(None, current)) {
             since = since.max(self.fleeting.complete_since(key));
         }
-        (since, records)
+        (since, changes)
     }
 }
 
@@ -231,6 +243,8 @@ struct Kept {
     rows: VecDeque<Row>,
     bytes: usize,
     complete_since: u64,
+    /// Whether the key has had changes that belong in the pool for keys with a TTL.
+    has_had_ttl: bool,
 }
 
 impl Pool {
@@ -243,7 +257,8 @@ impl Pool {
     }
 
     fn push(&mut self, key: &Key, row: Row) {
-        let empty = Kept { rows: VecDeque::new(), bytes: 0, complete_since: self.complete_since };
+        let complete_since = self.complete_since;
+        let empty = Kept { rows: VecDeque::new(), bytes: 0, complete_since, has_had_ttl: false };
         let kept = self.keys.entry(key.clone()).or_insert(empty);
         kept.bytes += bytes_of(key, &row.record);
         self.bytes += bytes_of(key, &row.record);
@@ -262,15 +277,6 @@ impl Pool {
         {
             self.drop_oldest_of(&oldest);
         }
-    }
-
-    /// Replaces the record in a key's latest row, if that has this number.
-    fn replace(&mut self, key: &str, number: u64, record: &SharedRecord) {
-        let Some(kept) = self.keys.get_mut(key) else { return };
-        let Some(row) = kept.rows.back_mut().filter(|row| row.number == number) else { return };
-        let old_bytes = bytes_of(key, &std::mem::replace(&mut row.record, record.clone()));
-        kept.bytes = kept.bytes + bytes_of(key, record) - old_bytes;
-        self.bytes = self.bytes + bytes_of(key, record) - old_bytes;
     }
 
     fn drop_oldest_of(&mut self, key: &str) {
@@ -295,8 +301,20 @@ fn has_ttl(record: &SharedRecord) -> bool {
     !record.is_tombstone() && record.deadline().is_some()
 }
 
-/// Whether the later record is another copy of the earlier one, or only renews its TTL.
+/// Whether a record is a value without a TTL, or the deletion of one.
+fn is_lasting(replaced: Option<&SharedRecord>, record: &SharedRecord) -> bool {
+    if record.is_tombstone() {
+        record.is_deletion() && record.is_permanent() && !replaced.is_some_and(has_ttl)
+    } else {
+        !has_ttl(record)
+    }
+}
+
+/// Whether the later record is another copy of the earlier one, or the same writer only renews it.
 fn is_same_change(earlier: &SharedRecord, later: &SharedRecord) -> bool {
-    let is_renewal = has_ttl(earlier) && has_ttl(later);
+    let is_renewal = has_ttl(earlier)
+        && has_ttl(later)
+        && earlier.stamp().writer == later.stamp().writer
+        && earlier.remarks() == later.remarks();
     (is_renewal || earlier.is_same_write(later)) && earlier.content() == later.content()
 }

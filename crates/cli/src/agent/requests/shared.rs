@@ -311,8 +311,8 @@ impl Terms {
 
     fn check_deadline(&self) -> Result<(), ReplyError> {
         if self.time_left().is_zero() {
-            let text = "the deadline passed before the agent got to the request; check whether its \
-                        process was suspended";
+            let text = "the deadline passed before the agent got to the request; check whether the \
+                        agent or its client was suspended or overloaded, or has another clock";
             return Err(ReplyError::new("timed_out", text));
         }
         Ok(())

@@ -134,10 +134,13 @@ fn skipped_values_equal_values_and_ttls_are_no_conflicts() {
         first.delete("deleted").unwrap();
         first.set_with("ttl/1", 1, ttl(600)).unwrap();
         first.set("ttl/2", 1).unwrap();
+        first.set_with("ttl/3", 1, ttl(600)).unwrap();
+        first.delete("ttl/3").unwrap();
         sim.run_for(secs(5));
         second.set("equal", &BTreeMap::from([("a", 1.0)])).unwrap();
         second.delete("deleted").unwrap();
         second.set("ttl/1", 2).unwrap();
+        second.set("ttl/3", 2).unwrap();
         second.set_with("ttl/2", 2, ttl(600)).unwrap();
         second.set("skipped", "2").unwrap();
         second.set("skipped", "3").unwrap();
@@ -217,6 +220,39 @@ fn history_is_bounded_and_is_not_crowded_out() {
         assert!(history.since >= start + secs(60), "{key}");
     }
     assert_eq!(shared.history("brief/0").unwrap().changes[0].change, PastKind::Deleted);
+}
+
+#[test]
+fn renewal_does_not_hide_who_set_a_key() {
+    let sim = &checked_sim(1);
+    let members = cluster_with_history(sim, 1);
+    let shared = &members[0].shared;
+    let set = |note| shared.edit("drain").note(note).set_with(true, ttl(60)).unwrap();
+    let writes = ["ana", "ana", "cron", "cron"].map(set);
+    let changes = shared.history("drain").unwrap().changes;
+    let versions = Vec::from_iter(changes.iter().map(|it| Some(it.version.as_str())));
+    assert_eq!(versions, [writes[0].version(), writes[2].version()]);
+}
+
+#[test]
+fn key_that_once_had_no_ttl_does_not_crowd_out_others_or_claim_a_whole_history() {
+    let sim = &unchecked_sim(1);
+    let members = cluster_with_history(sim, 1);
+    let shared = &members[0].shared;
+    shared.set("flag", 1).unwrap();
+    shared.set("flag", 2).unwrap();
+    let start = shared.history("flag").unwrap().since;
+    sim.run_for(secs(60));
+    for key in (0..10).map(|number| format!("cache/{number}")) {
+        shared.set(&key, 0).unwrap();
+        for number in 0..60 {
+            shared.set_with(&key, value_of_size(60_000 + number), ttl(60)).unwrap();
+        }
+        shared.set(&key, 1).unwrap();
+    }
+    assert_eq!(history(&members[0], "flag"), ["Set 1", "Set 2"]);
+    assert_eq!(history(&members[0], "cache/0"), ["Set 0", "Set 1"]);
+    assert!(shared.history("cache/0").unwrap().since > start);
 }
 
 #[test]
