@@ -56,6 +56,9 @@ pub struct Contents {
     pub expired: usize,
     /// The entries' fields that are misspelled, or that a later version has added.
     pub unknown_fields: BTreeSet<String>,
+    /// The size and the place of the largest value that was written by hand. Unlike exported ones,
+    /// those have to keep to the agent's limit.
+    pub largest_by_hand: Option<(usize, String)>,
 }
 
 /// Writes a backup as one line. It converts one entry at a time.
@@ -118,6 +121,10 @@ pub fn parse(text: &[u8], now_ms: u64) -> Result<Contents, String> {
         if age_ms.is_some() && ttl_ms == Some(0) {
             contents.expired += 1;
         } else {
+            if entry.written_ms.is_none() {
+                let size = (msgpack.0.as_msgpack().len(), locate(""));
+                contents.largest_by_hand = contents.largest_by_hand.take().max(Some(size));
+            }
             let key = entry.key.clone();
             contents.entries.push(ImportedEntry { key, msgpack, ttl_ms, continued: false });
         }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use grapevine_cluster::Value;
+use grapevine_cluster::support::value_too_large;
 use grapevine_embed::{unix_milliseconds, whole_milliseconds};
 
 use super::discovery::shared_view::SharedView;
@@ -89,15 +90,23 @@ fn delete(key: String, if_version: Option<String>, args: &SharedWriteArgs) -> Re
 }
 
 fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
-    let backup::Contents { entries, expired, unknown_fields } = match read_backup(file) {
-        Ok(contents) => contents,
-        Err(failure) => return refuse_input(args, failure),
-    };
+    let backup::Contents { entries, expired, unknown_fields, largest_by_hand } =
+        match read_backup(file) {
+            Ok(contents) => contents,
+            Err(failure) => return refuse_input(args, failure),
+        };
     for field in unknown_fields {
         note(&format!("ignoring the field `{field}`, which is misspelled or from a later version"));
     }
     let count = entries.len();
-    let mut reply = shared_write::run(args, None, |writer| send_entries(writer, entries));
+    let mut reply = shared_write::run(args, None, |writer| {
+        if let Some((len, place)) = largest_by_hand.filter(|(len, _)| *len > writer.value_limit) {
+            let error = value_too_large(len, writer.value_limit);
+            let text = format!("nothing was imported: {place}{error}");
+            return Ok(shared_write::error_reply(&ReplyError::new(error.code(), text)));
+        }
+        send_entries(writer, entries)
+    });
     if !reply.has("error") {
         reply.insert("imported", count.to_string());
         reply.insert("skipped", expired.to_string());

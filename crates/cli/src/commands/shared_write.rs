@@ -44,6 +44,8 @@ pub enum Condition {
 pub struct Writer {
     pub client: Client,
     pub has_shared_edits: bool,
+    /// The agent's `limits.value_bytes`. One that doesn't say applies it to imports by itself.
+    pub value_limit: usize,
     terms: Terms,
 }
 
@@ -162,7 +164,8 @@ fn converse(
     if needs_shared_edits && !has_shared_edits {
         return Ok(new_error("bad_request", TOO_OLD));
     }
-    send(&mut Writer { client, has_shared_edits, terms })
+    let value_limit = health.get("value_bytes").as_u64().map_or(usize::MAX, |limit| limit as usize);
+    send(&mut Writer { client, has_shared_edits, value_limit, terms })
 }
 
 fn new_error(code: &'static str, text: &str) -> Object {

@@ -212,6 +212,7 @@ pub enum Reply {
         overdue: bool,
         /// Lets a client time out a call even if the agent hangs.
         call_timeout_ms: u64,
+        value_bytes: usize,
         features: &'static [&'static str],
     },
     Metrics {

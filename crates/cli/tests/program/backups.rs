@@ -70,6 +70,7 @@ fn bad_file_changes_nothing_and_the_error_names_the_place() {
         (second(json!({"key": "b", "value": 2, "msgpack": "AQ=="})), "(`b`): `value` doesn't"),
         (second(json!({"key": "b", "value": 1, "msgpack": "?"})), "Base64 at line 1"),
         (second(json!({"key": "b".repeat(300), "value": 1})), "entry 2 (`bbb"),
+        (second(json!({"key": "b", "value": "x".repeat(70_000)})), "entry 2 (`b`): the encoded"),
         (file_with(11, &"x".repeat(40_000)), "11 keys (440067 bytes"),
     ] {
         let error = import(&agent, &text, &[]).failed();
@@ -100,7 +101,8 @@ fn import_with_a_missing_part_changes_nothing() {
 fn value_beyond_the_limits_for_values_and_lines_is_imported() {
     let agent = Agent::start(&["--service-message-bytes", "1024"]);
     let value = String::from_iter((0..300_000).map(|n| format!("{n},")));
-    import(&agent, &file_with(2, &value), &[]).done();
+    let entries = ["k/0", "k/1"].map(|key| json!({"key": key, "value": value, "written_ms": 1}));
+    import(&agent, &json!({"entries": entries}).to_string(), &[]).done();
     assert!(agent.run(&["shared", "get", "k/1", "--raw"]).done() == value);
 
     let mut talk = agent.connect();

@@ -54,13 +54,16 @@ fn commands_refuse_a_value_as_too_large_however_large_it_is() {
     let many = list("0", 2_000_000);
     let set = ["shared", "set", "--json", "k", "-"];
     let backup = format!(r#"{{"entries":[{{"key":"k","value":{many}}}]}}"#);
-    for input in [&many, &"x".repeat(9 << 20), &"x".repeat(17 << 20)] {
-        let ended = capped(&agent, &set, input);
+    for (args, input) in [
+        (&set[..], &many),
+        (&set, &"x".repeat(9 << 20)),
+        (&set, &"x".repeat(17 << 20)),
+        (&["shared", "import", "--json", "-"], &backup),
+    ] {
+        let ended = capped(&agent, args, input);
         assert_eq!(ended.status, Some(1), "{}", ended.err);
         refusal("value_too_large", &serde_json::from_slice(&ended.out).unwrap());
     }
-    // Another member may have written such a value.
-    capped(&agent, &["shared", "import", "-"], &backup).done();
 }
 
 #[test]

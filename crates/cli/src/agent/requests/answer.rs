@@ -363,6 +363,7 @@ pub fn health(agent: &Agent) -> Reply {
         overdue,
         features: FEATURES,
         call_timeout_ms,
+        value_bytes: grapevine_cluster::support::value_limit(&agent.node),
     }
 }
 
