@@ -8,9 +8,9 @@ use crate::value::Value;
 /// Whether the records prove that `winner` has replaced another value that its writer hadn't seen.
 ///
 /// A table only moves on to later records, so if the winner's writer had seen the loser, it would
-/// have replaced that or something later. Writes with a TTL don't say what they have replaced, and
-/// neither do those of members that lack the field, so those never count. Nor does the deletion of
-/// a key with a TTL, because the writer may have seen its tombstone and dropped it.
+/// have replaced that or something later. A write with a TTL, or from a member that lacks the field,
+/// doesn't say what it has replaced, so it never counts. The deletion of a key with a TTL doesn't
+/// count either, because the winner's writer may have seen its tombstone and dropped it.
 pub(super) fn is_lost(loser: &SharedRecord, winner: &SharedRecord) -> bool {
     let Some(seen) = winner.remarks().seen else { return false };
     seen < loser.stamp().timestamp

@@ -103,7 +103,8 @@ fn deletion_with_the_longest_name_and_note_spreads() {
 fn each_side_of_a_healed_partition_finds_its_lost_edit() {
     each_seed(|sim| {
         let members = cluster_with_history(sim, 4);
-        let (left, right) = (&members[0], &members[2]);
+        let left = &members[0];
+        let right = &members[2];
         left.shared.set("a", "old").unwrap();
         converge(sim, &members, "a", Some("old"));
         sim.cut(&addrs(&members[..2]), &addrs(&members[2..]));
