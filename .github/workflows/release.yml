@@ -1,6 +1,6 @@
 # Builds every package, runs a first program from each, and on Linux, the test suites too. Only a
 # pushed version tag publishes them.
-# docs/internals/CONTRIBUTING.md describes the accounts and settings that publishing needs.
+# docs/internals/RELEASING.md describes the accounts and settings that publishing needs.
 name: Release
 
 on:
@@ -183,7 +183,7 @@ jobs:
     steps:
       - name: Refuse a tag that anyone with write access could have pushed
         if: github.actor != github.repository_owner && !github.ref_protected
-        run: echo "add the ruleset for tags that CONTRIBUTING.md describes" && exit 1
+        run: echo "add the ruleset for tags that RELEASING.md describes" && exit 1
       - uses: actions/download-artifact@v7
         with: { name: packages }
       - run: sha256sum -- * > SHA256SUMS

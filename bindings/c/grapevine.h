@@ -539,7 +539,7 @@ void gv_unsubscribe(gv_events *events);
 
 /*
  * Calls an action and returns its result as JSON. `message` is a JSON object, or shorthand such as
- * "role:api,cmd:add,left:2,right:3". See docs/guide/SERVICES.md for the error codes.
+ * "role:api,cmd:add,left:2,right:3". See docs/reference/CALLS.md for the error codes.
  *
  * The call uses the shortest of `timeout`, the "timeout_ms" option and the message's "timeout$". If
  * `timeout` is negative and neither of the others is set, it uses the `service.timeout` setting.

@@ -5,10 +5,15 @@
 #[doc = include_str!("../../docs/guide/SERVICES.md")]
 struct Guide;
 
+/// Compiles the examples in the rules for calls.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/reference/CALLS.md")]
+struct Calls;
+
 /// Compiles the example for clusters without agents. The Python package's tests run the others.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/operations/MONITORING.md")]
-struct Monitoring;
+#[doc = include_str!("../../docs/operations/TROUBLESHOOTING.md")]
+struct Troubleshooting;
 
 /// Compiles the programs in the README.
 #[cfg(doctest)]

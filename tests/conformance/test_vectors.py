@@ -1,4 +1,4 @@
-"""Builds the test vectors in PROTOCOL.md from the text that describes them."""
+"""Builds the test vectors in VECTORS.md from the text that describes them."""
 
 import re
 import unittest
@@ -10,7 +10,7 @@ import wire
 from state import DAY, MemberState, Table, record_hash
 from wire import hash64, pack
 
-SPECIFICATION = (Path(__file__).parents[2] / "docs/internals/PROTOCOL.md").read_text("utf-8")
+VECTORS = Path(__file__).with_name("VECTORS.md").read_text("utf-8")
 
 A = wire.parse_address("127.0.0.1:9000")
 B = wire.parse_address("[2001:db8::1]:9001")
@@ -53,7 +53,7 @@ class Vectors(unittest.TestCase):
         self.check(r"\| (.+) \| `([0-9a-f ]+)` \|", examples)
 
     def check(self, pattern, ours):
-        theirs = dict(re.findall(pattern, SPECIFICATION.split("\n## Test vectors")[1]))
+        theirs = dict(re.findall(pattern, VECTORS))
         self.assertCountEqual(ours, theirs)
         for name, value in ours.items():
             with self.subTest(name):

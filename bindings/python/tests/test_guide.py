@@ -9,8 +9,8 @@ from conftest import LOCAL, LONG, PROGRAM, ROOT, free_address, until
 from grapevine import Node
 
 
-def monitoring_code(heading, language):
-    page = (ROOT / "docs/operations/MONITORING.md").read_text()
+def troubleshooting_code(heading, language):
+    page = (ROOT / "docs/operations/TROUBLESHOOTING.md").read_text()
     return re.search(f"### {heading}.*?```{language}\n(.*?)```", page, re.S)[1]
 
 
@@ -34,7 +34,7 @@ def test_poller_takes_its_share_and_all_jobs_once_it_is_alone(program, other):
 
 def test_view_in_python_tests_each_path(node, other, capsys):
     names = {}
-    exec(monitoring_code("Ask the members", "python"), names)
+    exec(troubleshooting_code("Ask the members", "python"), names)
     other.stop()
     names["print_view"](node)
     own, peer = capsys.readouterr().out.splitlines()
@@ -52,7 +52,7 @@ def test_view_in_c_lists_each_member(other, tmp_path):
         gv_close(node);
     }
     """
-    (tmp_path / "view.c").write_text(monitoring_code("Ask the members", "c") + main)
+    (tmp_path / "view.c").write_text(troubleshooting_code("Ask the members", "c") + main)
     script = f"cc -Wall -Werror view.c $(pkg-config --cflags --libs grapevine); ./a.out {other.addr}"
     assert "other alive indirect=0 answers=" in run_script(script, tmp_path)
 
@@ -60,8 +60,8 @@ def test_view_in_c_lists_each_member(other, tmp_path):
 def test_visitor_lists_and_pings_embedded_members_and_leaves(tmp_path):
     run_script("grapevine keygen --output cluster.keys", tmp_path)
     with Node(cluster="shop", name="embedded", key_file=tmp_path / "cluster.keys") as node:
-        pings = monitoring_code("When a path is blocked", "sh")
-        script = monitoring_code("Visit with an agent", "sh")
+        pings = troubleshooting_code("When a path is blocked", "sh")
+        script = troubleshooting_code("Visit with an agent", "sh")
         script = script.replace("0.0.0.0:9900", free_address()).replace("10.0.0.1:9000", node.addr)
         output = run_script(script.replace("grapevine leave", pings + "grapevine leave"), tmp_path)
         assert re.search(r"^embedded +\S+ +alive", output, re.M)

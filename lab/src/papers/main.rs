@@ -3,7 +3,7 @@
 //!
 //! Each figure is printed next to the paper's result and an independent simulation's. A `CHECK`
 //! line says whether it is in the expected range, and the exit status is 1 if any figure isn't.
-//! `docs/internals/PAPERS.md` explains the figures.
+//! `lab/PAPERS.md` explains the figures.
 //!
 //! ```sh
 //! cargo run --release -p grapevine-lab --bin papers              # everything: some minutes

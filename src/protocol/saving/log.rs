@@ -1,4 +1,4 @@
-//! The format of the files in a data directory, which PROTOCOL.md specifies. Each is a log whose
+//! The format of the files in a data directory, which FILES.md specifies. Each is a log whose
 //! first frame is a snapshot:
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! The encoding of datagrams. docs/internals/PROTOCOL.md describes it, with test vectors.
+//! The encoding of datagrams. docs/internals/PROTOCOL.md describes it.
 //!
 //! Decoding borrows from the datagram and allocates nothing, apart from the lists in a query. An
 //! invalid datagram leads to a [`Refusal`](crate::stats::Refusal), never to a panic.

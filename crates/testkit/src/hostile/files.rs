@@ -92,7 +92,7 @@ pub(super) fn host() -> Builder {
     at(0).data_dir(DIRECTORY)
 }
 
-/// Encodes a file as PROTOCOL.md describes. Each part is a frame's time and body.
+/// Encodes a file as FILES.md describes. Each part is a frame's time and body.
 fn file_of(parts: &[&[u8]]) -> Vec<u8> {
     let size = PREFIX_BYTES + parts.iter().map(|part| part.len() + 16).sum::<usize>();
     let size = (size as u64).to_be_bytes();

@@ -2,7 +2,7 @@
 //! and moves members, and the network and DNS fail as planned. The checks compare what the
 //! applications see with what really happened. A failing run can be shrunk to the faults it needs.
 //!
-//! docs/internals/CHECKS.md lists the rule or test behind each guarantee.
+//! tests/COVERAGE.md lists the rule or test behind each guarantee.
 
 mod checks;
 mod coverage;

@@ -1,4 +1,4 @@
-//! Every rule and test that docs/internals/CHECKS.md names exists, and the manual has every excuse.
+//! Every rule and test that tests/COVERAGE.md names exists, and the manual has every excuse.
 
 use std::fs;
 use std::path::Path;
@@ -26,7 +26,7 @@ fn code(directory: &Path) -> String {
 
 /// The names of the rules and tests in the tables.
 fn names() -> Vec<String> {
-    let page = read("docs/internals/CHECKS.md");
+    let page = read("tests/COVERAGE.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | `"));
     rows.flat_map(|(_, cell)| cell.split('`').step_by(2)).map(str::to_owned).collect()
 }

@@ -1,5 +1,5 @@
 //! Encrypts service connections with the Noise protocol and the node's encryption keys. See
-//! docs/internals/PROTOCOL.md for the wire format.
+//! docs/internals/CALL_PROTOCOL.md for the wire format.
 
 mod noise;
 mod ring;

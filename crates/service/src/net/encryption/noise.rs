@@ -116,7 +116,7 @@ pub(crate) mod tests {
         (initiator.finish(&answer).unwrap(), responder)
     }
 
-    /// The test vector is in docs/internals/PROTOCOL.md.
+    /// The test vector is in docs/internals/CALL_PROTOCOL.md.
     #[test]
     fn handshake_matches_the_documentation() {
         let key = SecretKey::from_bytes(&std::array::from_fn(|n| n as u8));
@@ -140,7 +140,8 @@ pub(crate) mod tests {
         if package.join("Cargo.toml.orig").exists() {
             return;
         }
-        let document = std::fs::read_to_string(package.join("../../docs/internals/PROTOCOL.md"));
+        let document =
+            std::fs::read_to_string(package.join("../../docs/internals/CALL_PROTOCOL.md"));
         let document = document.unwrap().replace(char::is_whitespace, "");
         for bytes in [&preamble[..], &psk[..], &message[..], &answer[..], &there[..], &back[..]] {
             assert!(document.contains(&hex(bytes)), "{}", hex(bytes));

@@ -1,5 +1,5 @@
-//! Checks the test vectors in docs/internals/PROTOCOL.md that aren't whole datagrams. Ring positions
-//! and topic records are checked by unit tests.
+//! Checks the test vectors in tests/conformance/VECTORS.md that aren't whole datagrams. Ring
+//! positions and topic records are checked by unit tests.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::vectors::{GENERATION, keyring, other_record, own_record};
 
 /// The bytes in the table row with this name.
 fn documented(name: &str) -> Vec<u8> {
-    let text = include_str!("../../../../../docs/internals/PROTOCOL.md");
+    let text = include_str!("../../../../../tests/conformance/VECTORS.md");
     let (_, rest) = text.split_once(&format!("| {name} | `")).expect(name);
     let (hex, _) = rest.split_once('`').unwrap();
     hex.split(' ').map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect()
