@@ -15,7 +15,7 @@ struct Calls;
 #[doc = include_str!("../../docs/operations/TROUBLESHOOTING.md")]
 struct Troubleshooting;
 
-/// Compiles the programs in the README.
+/// Compiles the program in the README.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 struct Readme;
