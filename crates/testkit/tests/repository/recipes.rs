@@ -1,5 +1,5 @@
 //! CI runs the files in `examples/recipes` and `examples/tokio`, so the docs have to show exactly
-//! those.
+//! those. They may link to a script instead of printing it.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,10 @@ fn docs_show_the_recipes_that_are_tested() {
     for entry in fs::read_dir(root.join("examples/recipes")).unwrap() {
         let path = entry.unwrap().path();
         let text = fs::read_to_string(&path).unwrap();
-        assert!(docs.contains(&text), "the guide differs from {}", path.display());
+        let link = format!("(../../examples/recipes/{})", path.file_name().unwrap().display());
+        let is_linked_script = text.starts_with("#!") && docs.contains(&link);
+        let is_shown = is_linked_script || docs.contains(&text);
+        assert!(is_shown, "the guide differs from {}", path.display());
     }
 }
 
