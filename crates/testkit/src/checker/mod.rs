@@ -117,16 +117,23 @@ pub enum Rule {
     ClustersStayApart,
     /// On a healthy network a leave is confirmed, and nobody reports it as a failure.
     LeavingIsNotFailing,
-    /// A leave is quick on a healthy network, although the application keeps writing.
+    /// A leave accepts no new writes or messages and never exceeds its timeout, although the
+    /// application keeps writing. In a settled cluster on a healthy LAN, it takes at most 2 s,
+    /// unless the node is the last member.
     StopsAreQuick,
     /// The key check refuses a step that would cut off a member.
     KeyStepsAreChecked,
-    /// On a network that has recovered, all members learn of a crash within three intervals, even
-    /// if one link is broken.
+    /// On a network that has recovered, all members learn of a crash within three intervals at the
+    /// default tolerance. Slow or long links add six round trips and two intervals.
+    ///
+    /// In half of the runs with three or more members, one has lost its link to the victim
+    /// beforehand.
     CrashesAreDetectedInTime,
-    /// On a network that has recovered, small and large values spread as fast as its links allow.
+    /// On a network that has recovered, a small value and then one of up to 60 kB reach everyone in
+    /// time. Each of log₂ n hops may take 50 ms, one batch period, and what its links need.
     ChangesSpreadInTime,
-    /// On a network that has recovered, the sides of a new partition soon find each other again.
+    /// On a network that has recovered, the sides of a new partition list each other again within
+    /// 15 intervals. It usually takes one, but they contact failed peers at random.
     PartitionsHealInTime,
     /// A write loop doesn't make a member exceed its send budget.
     WritersKeepToTheBudget,
@@ -171,23 +178,33 @@ pub enum Rule {
     DamageEnds,
 
     // Only runs with slow or long links check these.
-    /// Once a burst or an outage is over, each member catches up in a time that fits its link and
-    /// what it has missed, and traffic returns to what it was before.
+    /// Once an overload is over, each member catches up within 5 s, plus what its link needs for
+    /// the data that it missed. It gets 10 s after an outage, and another minute after more
+    /// messages than fit.
+    ///
+    /// Soon afterward, no member sends more than 1.5 times what it did before, plus 2 kB/s, unless
+    /// `Excuse::MoreForwarding` applies. That may take a minute longer without zones, or after a
+    /// stream of messages.
     OverloadsEnd,
-    /// A member gets every message while their payloads fill at most a quarter of its link, and
-    /// keeps getting messages beyond that.
+    /// A member gets every message while their payloads fill at most a quarter of the slowest link,
+    /// or a sixteenth if the publisher is behind a link too. Beyond that, the slowest member still
+    /// gets at least half as much.
     MessagesThatFitArrive,
-    /// A key with a TTL of 30 s that its owner keeps renewing expires nowhere during an overload.
+    /// A key with a TTL of 30 s that its owner keeps renewing expires nowhere during an overload,
+    /// except at a member that is cut off.
     LeasesOutlastOverloads,
-    /// Members on a LAN don't wait for each other's changes because other members are slow.
+    /// Members on a LAN catch up on each other's bursts as if nobody were slow. While the load fits
+    /// the links, a message crosses the LAN within 200 ms.
     SlowMembersCostOnlyThemselves,
-    /// A join takes little longer beside a minute of old messages than without them.
+    /// A join beside a minute of old messages takes at most twice as long as without them, plus 2 s
+    /// and four round trips.
     JoinsSkipOldMessages,
 
     // Only the realistic runs check these.
-    /// A node joins a running cluster within a few seconds, however busy the cluster is.
+    /// A node joins a running cluster on a LAN within 4 s, however busy the cluster is.
     JoinsAreQuick,
-    /// The traffic after an outage or a crash doesn't depend on the size of unchanged values.
+    /// After an outage or a crash, a member may send a fixed number of bytes per second, per peer
+    /// and per byte written, but nothing for unchanged values.
     RecoveriesAreCheap,
     /// A full disk is reported to a writer that waits, and in the statistics.
     FullDisksAreReported,

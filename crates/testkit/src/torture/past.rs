@@ -1,5 +1,13 @@
 //! Gives a cluster the past that it would have after months. Simulating that long is too slow, so
 //! small limits fill the maps sooner, and hours pass without any writes.
+//!
+//! With full maps, every member is limited to 32 keys or to 16 KiB. One of them keeps replacing
+//! keys and publishing, so its map is full of tombstones while its messages expire. Otherwise, the
+//! cluster works briefly, and then idles for six minutes or two hours before its faults begin. Two
+//! hours outlast path estimates, tokens and the grace period.
+//!
+//! After the faults, all processes also stall for a few seconds, so that their awake time differs
+//! from real time.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! What the applications do with shared keys and topics, and which of them use those at all.
+//!
+//! They keep using them right up until they leave or crash. Some start late, and some never use
+//! either but put malformed messages in their maps. Every value and message is unique, so the
+//! checks can tell which write a reader has seen.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -1,5 +1,6 @@
 //! The last checks of a run. Whatever the cluster has been through, it has to be quick again after
-//! some quiet time. The limits depend on its settings and links, but not on its past.
+//! a quiet time of at least 150 intervals. The limits depend on its settings and links, but not on
+//! its past.
 
 use std::time::Duration;
 

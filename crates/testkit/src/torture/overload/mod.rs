@@ -4,6 +4,18 @@
 //! steady load. Bursts and outages then overload the links, one at a time. After each of them,
 //! every member has to catch up in a time that fits its link, and traffic has to return to what it
 //! was before. The trial uses only the public API.
+//!
+//! The steady load is up to 20 messages a second. They come from the best-connected member or, in
+//! every fourth run, from the second slowest. The members may or may not have zones.
+//!
+//! First the slowest member restarts, and then three overloads follow. Two are drawn from an import
+//! of shared keys, many small values, a few large values (100 to 300 kB in each case) and an
+//! outage. The last is 45 s of messages that either fill a quarter of the slowest link or exceed
+//! it. Throughout, every gap between messages has to be reported, and congestion must not make any
+//! member fail.
+//!
+//! When a member catches up, its data counts once for each of the log₂ n remote members that may
+//! have to relay it, and at least twice if it comes from a remote member.
 
 mod cluster;
 

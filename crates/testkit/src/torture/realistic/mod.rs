@@ -4,6 +4,20 @@
 //! cost or whether it should succeed. These runs have one incident at a time, and the cluster
 //! recovers in between. That lets them hold every join, leave and write to its promise. They use
 //! only the public API.
+//!
+//! There are 200 to 800 shared keys, including large values, TTLs and deletions. Some members never
+//! touch them, and some have no disk. In half of the runs, 33,000 keys have come and gone before
+//! the first incident. An attacker records a job's visit before those keys, and replays it once the
+//! job is forgotten and its message and tombstones are gone. Where all members have disks, their
+//! applications write a default for a missing setting at startup.
+//!
+//! A newcomer has to get every shared key. No write or message may be rejected, and every `leave`
+//! and `wait_replicated` has to succeed, unless the node's disk is full. Everyone ends up with the
+//! last write of each key, unless its writer crashed within seconds and without a confirmation.
+//! Messages have to survive an outage of 55 s on a LAN, any loss has to be reported, and rollouts
+//! and jobs must not cause a `Missed` notice.
+//!
+//! These runs skip the checker, which keeps a seed down to a few seconds.
 
 mod aging;
 mod cluster;
