@@ -3,6 +3,10 @@
 //! The system's resolver takes locks that `fork` doesn't reset. A child that inherits one hangs in
 //! its own first lookup, even if it never uses this library. The bindings therefore call the
 //! functions below from `pthread_atfork` handlers. Those must not lock, so both sides poll.
+//!
+//! Two windows of some microseconds remain. One is when a slow lookup, which a fork has stopped
+//! waiting for, handles its answer. The other is when the node asks for the text of a system error,
+//! which in glibc can block the child's `setlocale`.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};

@@ -3,6 +3,9 @@
 //! `docker run --env-file` keeps quotes, systemd keeps a comment at the end of a line, and a
 //! Kubernetes Secret often ends with a newline. In a name or a path, each of these would silently
 //! select another cluster or directory.
+//!
+//! Leftovers are refused rather than removed. Another member, or an earlier run, may have used the
+//! text as it is, so removing them could split a cluster or abandon a data directory.
 
 const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
 

@@ -2,6 +2,9 @@
 //!
 //! Text is UTF-8, or UTF-16 with a byte order mark, as Windows PowerShell writes it. The mark is not
 //! part of the text.
+//!
+//! The library and the CLI read all such text through here, so that the same encodings work
+//! everywhere. Legacy encodings aren't guessed, because a wrong guess would change data silently.
 
 use std::borrow::Cow;
 

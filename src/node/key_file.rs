@@ -1,4 +1,9 @@
 //! Watching a key file for changes.
+//!
+//! The file is polled, because that works on every platform, even when a symlink is replaced. A
+//! change takes effect only after two checks agree, because a half-written file could make
+//! encryption mandatory too early. Our own edits write the file first, and hold the same lock as
+//! the reader.
 
 use std::fmt;
 use std::fs;

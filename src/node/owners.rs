@@ -59,6 +59,8 @@ impl Node {
         self.candidates(filter).owners(key, count)
     }
 
+    // This is separate from `owners` because it gives the members of a small zone far more than
+    // their share of keys, which not every application wants.
     /// Like [`Node::owners`], but spreads the result over [zones](crate::Builder::zone): no
     /// zone gets a second member before every zone has one, and so on. Use it to place replicas.
     /// It returns addresses too, and is not a lock either.

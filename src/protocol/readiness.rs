@@ -41,6 +41,9 @@ pub(super) enum Role {
     /// A seed that lists other seeds, and has a data directory without a table. It may have lost
     /// its disk. If it started a cluster, applications would find their settings missing, and the
     /// defaults that they write would win everywhere.
+    ///
+    /// A seed that has its table doesn't wait like this, because that would deadlock a rollout that
+    /// starts the seeds one after another.
     BlankSeed,
     /// It isn't a seed, but has a saved table. If that is empty, none of its seeds is alive.
     StandIn,

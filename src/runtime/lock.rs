@@ -91,6 +91,8 @@ impl Alarm {
 }
 
 /// Lets the detector wait until the receiver has processed all waiting datagrams.
+///
+/// Requests are numbered, so that only a receive call that started after a request can answer it.
 #[derive(Default)]
 pub(super) struct Drain {
     asked: AtomicU64,

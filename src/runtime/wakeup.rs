@@ -1,4 +1,8 @@
 //! Wakes the reader of a subscription that waits in an event loop or in `select!`.
+//!
+//! The reader gets a signal rather than the items, because a watch's changes, `Missed` and the
+//! current state are all computed when they are read. A channel that carried them would need a
+//! thread to fill it, which would make simulations unrepeatable.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};

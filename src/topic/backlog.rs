@@ -3,6 +3,9 @@
 //! This is a leaky bucket that only this node's messages fill, so a quiet publisher never waits,
 //! however busy the cluster is. It drains at the rate that the send budget sustains. The network
 //! or other writers may leave less than that, which shows when its neighbors fall behind.
+//!
+//! The node's overload flag is no guide, because neighbors set it too, so one busy member would
+//! switch topics off for everyone.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! Detects the losses that leave no gap in a stream, because their sender is gone.
+//!
+//! A notice of lost messages names no topic, and doesn't say how many were lost on the way. Exact
+//! counts would need state for every topic, and would still fail once the sender is gone.
+//! Applications reload everything either way.
 
 use std::collections::BTreeMap;
 use std::fmt;

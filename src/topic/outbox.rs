@@ -2,6 +2,10 @@
 //! until newer ones need their room. A subscriber that still lacks one then sees a gap.
 //!
 //! Slots are reused, so the map stops growing at the number of messages that are retained at once.
+//!
+//! Keeping every message for its full TTL would amount to a quota, and a publisher that had used it
+//! up would stall until the oldest expired. The price is that a busy publisher's messages are
+//! retained for less time.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Converts data from any serde format to MessagePack, as a stream.
+//!
+//! A tree can take dozens of times the memory of its text, whereas a stream can stop as soon as a
+//! value is far over the size limit.
 
 use std::fmt;
 

@@ -2,6 +2,9 @@
 //!
 //! A call that has to wait is repeated with short timeouts on another thread, until it is done or
 //! no longer wanted. Meanwhile the application's thread waits in `poll`.
+//!
+//! As with `poll` itself, a signal handler ends the wait even with `SA_RESTART`. A handler can do
+//! little more than set a flag, which the application would otherwise never get to check.
 
 use std::cell::RefCell;
 use std::ffi::c_int;

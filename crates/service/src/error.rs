@@ -181,6 +181,8 @@ impl ActError {
     }
 }
 
+// Seneca's clients reject a bare number or string as a result, or can't receive it, so an action
+// that returned one would work for some callers only.
 pub(crate) const NOT_A_RESULT: &str =
     r#"it is not an object, an array or null; wrap the value, as in {"value": 5}"#;
 

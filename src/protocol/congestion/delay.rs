@@ -5,6 +5,10 @@
 //! traffic keeps arriving. So a wait during which nothing arrives has another cause: a radio that
 //! is away, a longer route, a busy CPU or another program's traffic. Packet trains measure a link
 //! in the same way (Dovrolis, Ramanathan, Moore 2004).
+//!
+//! LEDBAT yields to any delay, which suits background downloads, but would make a join over busy
+//! Wi-Fi take minutes. The price of ignoring foreign delay is that paths through one bottleneck
+//! each keep a short queue there.
 
 use std::mem;
 use std::time::Duration;

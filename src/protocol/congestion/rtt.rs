@@ -10,7 +10,8 @@ pub(super) const MIN_LATENESS: Duration = Duration::from_millis(20);
 /// socket during a pause.
 const MAX_SAMPLE: Duration = Duration::from_secs(1);
 /// Answers that arrive within this time count as one sample. When a pause ends, at either end of
-/// the path, all the answers that it held up arrive together.
+/// the path, all the answers that it held up arrive together. Ignoring late answers altogether
+/// would hide a network that has become slow.
 const MIN_SAMPLE_GAP: Duration = Duration::from_millis(20);
 /// A queue gets this long to drain, plus a few round trips.
 const DRAIN_TIME: Duration = Duration::from_secs(2);

@@ -4,6 +4,10 @@
 //! TCP Vegas (Brakmo, Peterson 1995) and LEDBAT (RFC 6817). Each flight of data shows a rate that
 //! the link can carry, as in BBR (Cardwell et al. 2016). The window grows until this node causes a
 //! queue (see `delay`), and then shrinks far enough to drain it.
+//!
+//! A window that followed loss would stay at its minimum on the lossy networks that gossip has to
+//! tolerate. Loss also comes too late: a modem's queue can hold seconds of data, so by the time it
+//! overflows, heartbeats are already overdue.
 
 use std::time::Duration;
 

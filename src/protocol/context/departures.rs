@@ -4,6 +4,10 @@
 //! a member that came and went unnoticed. Only the members that were present know what it held, so
 //! every node keeps track, whether or not it uses topics. A departure causes traffic only if the
 //! member is known to have published.
+//!
+//! On its own, a subscriber would have to guess whether a job came and went during a brief outage,
+//! or whether a restarted member left first. It would either lose messages silently, or report
+//! losses in every rollout.
 
 use std::collections::VecDeque;
 use std::time::Duration;

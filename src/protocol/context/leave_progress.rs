@@ -1,5 +1,8 @@
 //! Tells whether peers are still taking over the data of a node that is leaving.
 //!
+//! A leave without an explicit timeout waits for as long as they are, because no fixed time suits
+//! both a slow link and a dead one.
+//!
 //! A *step* is a sign that a peer has received something that it lacked: an ack for data that this
 //! node had when it began to leave, or a request for its data that differs from the earlier ones.
 

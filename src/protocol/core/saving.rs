@@ -39,8 +39,10 @@ impl Core {
             peers = rest;
         }
         if let Some(rest) = peers.strip_prefix(HAD_SEEDS) {
-            // Its old peers only answer a node with the same seeds, and this may be a copy anyway.
-            // But if it has saved neither keys nor peers, its seed may have been a mistake.
+            // On its own, it would serve old shared keys and confirm writes. It can't rejoin its
+            // old peers instead: they only answer a node with the same seeds, and this may be a
+            // staging copy of a production disk. But if it has saved neither keys nor peers, its
+            // seed may have been a mistake.
             let has_past = saved.table.is_some() || !rest.is_empty();
             if !self.cx.config.has_seeds() && has_past {
                 return Err(unusable(format!(

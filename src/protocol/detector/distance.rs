@@ -1,4 +1,9 @@
 //! How far away a member is, for the detector's timeouts.
+//!
+//! Congestion on the path to one member doesn't extend the timeouts of the others. Allowing for it
+//! everywhere would prevent a few false failures on shared modems, but one slow member could then
+//! delay a whole LAN's detection by several seconds. The exception is a delay that most peers on
+//! the local network share.
 
 use std::time::Duration;
 

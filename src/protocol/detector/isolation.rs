@@ -136,8 +136,9 @@ impl Isolation {
         self.deadline
     }
 
-    /// Reports all peers as failed once the deadline has passed. These reports stay local, and each
-    /// is undone by the peer's next sign of life.
+    /// Reports all peers as failed once the deadline has passed. These reports stay local, so that
+    /// they don't spread when the network comes back. Each is undone by the peer's next sign of
+    /// life.
     pub(crate) fn handle_deadline(&mut self, cx: &mut Context) {
         // Suspicions are frozen, so nothing else would ever report a live peer.
         debug_assert!(self.deadline.is_some() || cx.members.alive().is_empty());

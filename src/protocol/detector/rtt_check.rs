@@ -3,6 +3,10 @@
 //! Its timeouts depend on the distance to each member, but heartbeats get no reply, and the answer
 //! to a probe doesn't say which probe it belongs to. So a node pings the members that it observes.
 //! On a local network, it does that once, and again only if their heartbeats are late.
+//!
+//! A node that has seen a slow path keeps measuring, because suspicions grow with the round trip,
+//! and a quiet cluster would otherwise keep an old estimate forever. Letting the estimate decay
+//! would save the pings, but would cause false failures on a network that really is slow.
 
 use std::time::Duration;
 

@@ -2,7 +2,8 @@
 //! restarted.
 //!
 //! A new process at a member's address only answers nodes with which it has a seed in common. Such
-//! a node may have none, so it borrows one from the member that answered its join.
+//! a node may have none, so it borrows one from the member that answered its join. The address that
+//! it joined through wouldn't do, because that may not be a seed, and another cluster may reuse it.
 
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::Context;

@@ -6,6 +6,10 @@
 //!   │  └── this node is a seed, and nobody answered ─┼─────────┘
 //!   └── all peers with the state are gone ┴──────────┘
 //! ```
+//!
+//! A join compares the fingerprints of the member lists rather than of the maps, because the maps
+//! in a busy cluster never agree. It also matters whether the other side has joined, or two
+//! newcomers would mistake each other for a running cluster.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,5 +1,9 @@
 //! Keeps looking for failed peers and lost seeds, because they may be the other half of a split
 //! cluster.
+//!
+//! The search for a lost seed never backs off. A seed that knows only itself can't tell a restart
+//! from a first start, so it has to be found before it gives up and starts a new cluster. Backing
+//! off would save a few datagrams per second, but would split the cluster after a long outage.
 
 use std::time::Duration;
 

@@ -5,6 +5,9 @@
 //! life is *doubted* at first. It takes part in the protocol, but the application isn't told and no
 //! rumor is started until fresh evidence confirms it. The detector probes doubted peers, so each
 //! one is soon either confirmed or reported as failed.
+//!
+//! Probing every peer would cost n² datagrams when a cluster starts, so records of recently started
+//! members are believed, and so are rumors from established peers.
 
 use std::time::Duration;
 

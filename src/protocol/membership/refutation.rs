@@ -29,6 +29,10 @@ pub(crate) fn first_generation(unix_ms: u64, rng: &mut Rng) -> u64 {
 
 /// Refuses a generation that is too high. The limit rises with the clock, so a member can soon
 /// exceed any generation that was accepted, and newcomers apply the same limit as everyone else.
+///
+/// A fixed maximum would let one lie win forever. A limit relative to the last value would let lies
+/// add up, until newcomers refuse what the members have come to accept. The timestamps of shared
+/// keys are limited in the same way.
 pub(super) fn check_generation(generation: u64, wall_clock_micros: u64) -> Result<(), Refusal> {
     let limit = wall_clock_micros / 1_000 + MAX_GENERATION_AHEAD;
     if generation <= limit { Ok(()) } else { Err(Refusal::FarFuture) }

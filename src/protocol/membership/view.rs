@@ -8,6 +8,8 @@
 //! - A restart under the same name leaves no gap. The old entries stay until the new ones arrive.
 //! - One member holds each name. Any other claimant is a *duplicate*, and the events keep quiet
 //!   about it until the name passes to it.
+//!
+//! Waiting for the map lets an application read a peer's role as soon as it is reported alive.
 
 use std::cmp::Reverse;
 

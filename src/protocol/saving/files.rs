@@ -71,7 +71,8 @@ pub(super) struct Files {
     cluster: String,
     /// `None` after a start or a failure. The file may be torn then, and a second sync can succeed
     /// without having written anything (Rebello et al. 2020, "Can Applications Recover from fsync
-    /// Failures?", section 3).
+    /// Failures?", section 3). So a log is never repaired or resumed: the next save is a snapshot,
+    /// and recovery writes nothing.
     tail: Option<Tail>,
     written: usize,
 }

@@ -14,6 +14,11 @@
 //!
 //! A mark needs no sync of its own, because intact frames beyond it count too. There are two marks,
 //! which take turns, so that a torn one leaves the other.
+//!
+//! The usual rule is to drop a bad last frame, unless an intact one follows it. That silently loses
+//! confirmed writes if the file is truncated or its last block rots. The mark costs a second block
+//! per save, and leaves one gap: if the power fails before the mark is on the disk, and the last
+//! frame is damaged too, that frame passes for unfinished.
 
 use std::hash::Hasher;
 

@@ -50,6 +50,10 @@ pub struct ServedMap<'a> {
 /// The table maintains a fingerprint: the wrapping sum of all live members' record
 /// [hashes](Record::hash). Nodes with the same fingerprint agree on who is alive and on what those
 /// members' maps contain.
+///
+/// Peers that have failed or left aren't covered, so they trigger no comparisons, and can be
+/// evicted to make room for new members. An occasional review in `anti_entropy` brings a leave or a
+/// `forget` to the members that missed it.
 #[derive(Clone, Debug)]
 pub struct Members {
     me: PeerAddr,
@@ -59,7 +63,8 @@ pub struct Members {
     own_hash: u64,
     /// The highest generation among the peers whose records were removed to make room.
     pub(crate) evicted_up_to: u64,
-    /// Sorted by address, so that summing a range reads contiguous memory.
+    /// Sorted by address, so that summing a range reads contiguous memory. That happens far more
+    /// often than an insertion, which has to move all later slots.
     peers: Vec<Slot>,
     /// The peers by state, in the order in which they entered it. Forgotten peers stay listed, so
     /// that outdated records cannot bring them back.

@@ -111,6 +111,10 @@ pub struct Record {
     /// The [sum](crate::protocol::state::Map::sum) of that copy. `None` while it is incomplete.
     pub sum: Option<u32>,
     /// The zone that it runs in, which is the same for the whole generation.
+    ///
+    /// It is in the record because a node needs it before it has any maps, to choose its neighbors
+    /// and where to fetch from. A hash would be shorter, but the name would then need a second
+    /// mechanism to spread it.
     pub zone: Option<Zone>,
 }
 

@@ -23,6 +23,9 @@ const MAPS_PER_COPY: usize = 4;
 /// transferred again. During that transfer, the old entries are marked stale but stay readable. The
 /// transfer confirms or replaces them, and any that remain at the end are removed. Only confirmed
 /// entries are offered to other members.
+///
+/// The transfer only ends at the owner's version as the sender reports it. Ending it any earlier
+/// would make keys vanish and reappear.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Replica {
     progress: Progress,

@@ -29,6 +29,9 @@ pub struct Stamp<'a> {
     /// Orders the writes to one key. It is in microseconds since 1970, from a hybrid logical clock
     /// (Kulkarni et al. 2014, section 3): the writer's wall clock, or just after the latest write
     /// that it had seen if that is later.
+    ///
+    /// Each key has its own clock. With one per node, a single member whose wall clock is years
+    /// ahead would make the timestamps of all keys meaningless.
     pub timestamp: u64,
     /// How many microseconds the timestamp is ahead of the time of the write. Once a wrong clock
     /// has pushed a key's timestamp into the future, later writes keep that timestamp, and the one
@@ -316,6 +319,10 @@ impl SharedRecord {
 
     /// Among copies of the same write, a known TTL wins over any guess, and a higher guess over a
     /// lower one. An expired value's tombstone wins the remaining tie.
+    ///
+    /// A TTL that was loaded from a disk is a guess, so ordinary anti-entropy corrects a wrong
+    /// clock, even after a partition, with no rule about whose clock to trust. The price is that a
+    /// restarted node fetches the values with a TTL again.
     fn rank(&self) -> impl Ord + '_ {
         let SharedFields { stamp, value, .. } = self.fields();
         let write = (stamp.timestamp, Reverse(stamp.lead), stamp.writer);

@@ -13,7 +13,11 @@ use crate::protocol::state::sorted::SortedMap;
 use crate::protocol::state::tombstones::{Ranking, Tombstones};
 use crate::value::Key;
 
-/// The number of buckets that keys are hashed into. Their sums fit in one datagram.
+/// The number of buckets that keys are hashed into. Their sums fit in one datagram, so a repair
+/// takes two round trips, and even in a full table, a bucket is short enough to list.
+///
+/// There is no tree above or below them. When most buckets differ, the same sums are computed for
+/// one range of keys after another, which costs a scan of the table, but no memory.
 pub const BUCKETS: usize = 128;
 /// A full table doesn't take a tombstone that it would drop within this time. A deadline gets later
 /// with each hop, so the members could otherwise pass it around forever.

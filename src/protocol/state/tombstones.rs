@@ -3,6 +3,10 @@
 //! Every tombstone stays until its deadline, and the newest ones stay beyond it. Tables can only be
 //! equal if they all keep the same ones, so neither clocks nor settings have a say in that order.
 //! Deadlines may differ between members, but whoever drops a tombstone early gets it back.
+//!
+//! Beyond the deadline, the limit is a number rather than an age, because any lifetime is too short
+//! for some host that was switched off. Keys with a TTL come and go far more often than settings,
+//! so their tombstones are counted separately.
 
 use crate::protocol::state::shared_record::SharedRecord;
 use crate::protocol::state::sorted::SortedMap;

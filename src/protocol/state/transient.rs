@@ -5,6 +5,10 @@
 //! state. They don't count toward the checksum, they expire without a tombstone, and a delta may
 //! omit them. That lets a newcomer skip them, and lets the lasting entries overtake them on a link
 //! that can't carry both.
+//!
+//! A separate stream for messages would need its own rumors, transfers and repair. The price of
+//! sharing the map's is that the checksum can't cover these entries, which is why their TTL is
+//! short.
 
 use std::time::Duration;
 

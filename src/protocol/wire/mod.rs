@@ -2,6 +2,10 @@
 //!
 //! Decoding borrows from the datagram and allocates nothing, apart from the lists in a query. An
 //! invalid datagram leads to a [`Refusal`](crate::stats::Refusal), never to a panic.
+//!
+//! Values are encoded with `rmp-serde`, but datagrams use `rmp` directly. Besides not allocating,
+//! they have to skip the fields that later versions add, and be filled up to an exact size, all of
+//! which is simpler by hand.
 
 mod envelope;
 #[cfg(feature = "encryption")]

@@ -8,6 +8,10 @@ use crate::protocol::wire::records::Digest;
 use crate::value::Key;
 
 /// The maximum size of an update, chosen to fit in a datagram that is safe on any path.
+///
+/// An update travels in a single delta, so that no copy ever holds part of one. With a small
+/// `max_datagram`, that delta is fetched in pieces, so this limit doesn't depend on any member's
+/// settings.
 pub const UPDATE_BYTES: usize = 800;
 /// The size of an entry in an update, excluding its key and value.
 pub const UPDATE_ENTRY_BYTES: usize = 12;

@@ -3,6 +3,9 @@
 //!
 //! The clock advances only when no thread can run, and then to the next deadline. A lost wakeup
 //! therefore shows as a late one.
+//!
+//! We use shuttle because Loom is limited to five threads and doesn't support timeouts. Shuttle
+//! doesn't explore weak memory orderings, so use `SeqCst` for any atomic that coordinates threads.
 
 mod channel;
 mod lock;

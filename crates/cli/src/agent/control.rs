@@ -127,6 +127,8 @@ impl Control {
         // socket.
         let _lock = lock(folder).map_err(failed)?;
         remove_stale(&path)?;
+        // This restricts the socket from the start. A group only gets access once it owns the
+        // socket.
         let before = umask(Mode::from_raw_mode(0o177));
         let listener = UnixListener::bind(&path);
         umask(before);

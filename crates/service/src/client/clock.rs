@@ -1,4 +1,8 @@
 //! Translates deadlines to a provider's clock, so that no delay on the way can extend them.
+//!
+//! A timeout alone wouldn't say how long the request was on its way, and wall clocks differ. There
+//! is no request that asks for the clock, because the other side may be a Seneca server. A caller
+//! without a reading sends an ordinary request instead, which only a Grapevine provider refuses.
 
 use std::time::{Duration, Instant};
 

@@ -492,6 +492,9 @@ impl Directory {
 
     /// Chooses one of these providers, by picking two at random and taking the less busy one.
     ///
+    /// Busy means the number of calls that this caller has in flight to a provider, which takes no
+    /// messages to measure and is never out of date.
+    ///
     /// Providers that are ejected or in backoff are a last resort, and other zones are used only if
     /// this one is doing badly.
     ///

@@ -1,5 +1,8 @@
 //! A connection's byte stream, either plain or encrypted in frames. Each frame is a two-byte
 //! big-endian length followed by that much ciphertext.
+//!
+//! Encryption sits below the JSON lines. Data is encrypted as it is sent, so the nonces are in the
+//! order of the writes.
 
 use std::io;
 use std::net::TcpStream;

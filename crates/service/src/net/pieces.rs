@@ -2,6 +2,9 @@
 //!
 //! Each piece is a line of its own that starts with [`MORE`] or [`LAST`], which no JSON text does.
 //! Long lines follow one another, so a reader only assembles one at a time.
+//!
+//! A second connection for large calls wouldn't be enough. A caller can't know which result will be
+//! large, and by the time it finds out, its small calls have been sent.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -408,6 +408,10 @@ pub(crate) fn request(
 }
 
 /// Returns the `receiver` field that identifies a member.
+///
+/// It is in each request, because putting it in the handshake would leave plaintext clusters
+/// unprotected against reused ports. It has no generation, because a member that has restarted is
+/// still the member that the caller meant.
 pub(crate) fn receiver(cluster: &str, name: &Name, peer: PeerAddr) -> Value {
     Value::from([cluster.to_owned(), name.to_string(), peer.to_string()])
 }

@@ -32,7 +32,8 @@ use crate::stats::count;
 use crate::sync;
 use crate::work::{Cause, Need, Permit, Role};
 
-/// How long an outdated connection stays open after its caller has been asked to reconnect.
+/// How long an outdated connection stays open after its caller has been asked to reconnect. Closing
+/// it at once would let a key rotation cut off the calls in progress.
 const LEAVING_TIME: Duration = Duration::from_secs(5);
 
 /// How long a request from outside the cluster waits for a withdrawal to take effect. That holds up

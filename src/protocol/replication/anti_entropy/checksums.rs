@@ -1,5 +1,8 @@
 //! Checks this node's copy of a map against another member's record of it. The versions reveal
 //! missing entries, and the checksum reveals forged ones.
+//!
+//! This catches accidents and naive forgeries. The checksum is only 32 bits long, so a determined
+//! member can craft a collision.
 
 use crate::protocol::clock::Limiter;
 use crate::protocol::context::{Context, Notice};

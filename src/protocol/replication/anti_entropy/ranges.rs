@@ -1,7 +1,8 @@
 //! Finds the differences between two nodes' member lists by exchanging hash sums over address
 //! ranges, then narrowing down to individual records wherever the sums differ.
 //!
-//! The cost is proportional to the number of differences, not to the number of members.
+//! The cost is proportional to the number of differences, not to the number of members. No hash
+//! tree is needed, because the members are already sorted by address.
 
 use crate::protocol::state::{Members, Span};
 use crate::protocol::wire::{PART_BYTES, RECORD_BYTES, put_list, put_record, put_sum};

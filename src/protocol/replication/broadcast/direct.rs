@@ -1,14 +1,18 @@
 //! Chooses the peers that get this node's own changes directly, because the mesh would take them a
 //! long way around.
 //!
-//! With zones, that is one member of each other zone. Without them, the rings know nothing about
-//! the network, so two servers on one switch may have only slow members between them. A node with
-//! slow neighbors therefore pings other members, and links to those on its own network, like the
-//! proximity neighbors in GoCast (Tang, Chang, Ward 2005).
+//! With zones, that is one member of each other zone, because on the mesh alone, a change would
+//! cross the zones one after another. Without zones, the rings know nothing about the network, so
+//! two servers on one switch may have only slow members between them. A node with slow neighbors
+//! therefore pings other members, and links to those on its own network, like the proximity
+//! neighbors in GoCast (Tang, Chang, Ward 2005).
 //!
 //! That gets its own changes out. To get the others' changes in, a node with at most one fast
 //! neighbor also asks two of those members to relay them. It does the same for them, because its
 //! fast neighbor may have no other way out.
+//!
+//! Only changes that someone is waiting for are relayed. Relaying routine ones as well would add to
+//! the traffic of every busy cluster that spans many regions, so larger sites need zones for those.
 
 use std::time::Duration;
 

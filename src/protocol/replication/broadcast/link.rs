@@ -1,5 +1,7 @@
 //! The link to one peer: rumors in flight, acks and retransmission.
 //!
+//! Rumors are acknowledged because anti-entropy alone would take seconds to repair a loss.
+//!
 //! A link is *eager* while it has room, and carries the changes themselves. It turns *lazy* when
 //! its path is congested or its peer is behind, and then only announces them, as in Plumtree. The
 //! peer fetches one copy of each, instead of getting one from every neighbor.
@@ -315,6 +317,9 @@ impl Link {
     /// How long the neighbor may delay its ack of the next rumor. With a long batch period, the ack
     /// can ride on the neighbor's next batch, unless that would hold up records, loss recovery or
     /// the next rumor.
+    ///
+    /// Each rumor states this delay, because the two nodes may have different batch periods, and
+    /// the one with the shorter period would mistake late acks for losses.
     fn ack_tenths(&self, window: usize) -> u8 {
         let is_urgent = self.queue.has_records()
             || self.is_awaited

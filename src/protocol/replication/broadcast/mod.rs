@@ -9,6 +9,10 @@
 //! Routine changes wait for the next batch. Changes that someone is waiting for leave early, on
 //! every link that has room. Extra links serve the members that the mesh would reach only by a
 //! detour (see `direct`).
+//!
+//! New maps are flooded too, even when many nodes start together. Forwarding only the member
+//! records would save some traffic, but it would be no faster, and would put much more load on the
+//! seed.
 
 mod ids;
 mod leave;

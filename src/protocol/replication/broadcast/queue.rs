@@ -47,7 +47,8 @@ impl Due {
 }
 
 /// Lists the members and shared keys that have changed, but holds no values, so overwritten values
-/// are never sent.
+/// are never sent. That also bounds the queue by the number of members and shared keys, however
+/// fast they change.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     records: BTreeSet<PeerAddr>,

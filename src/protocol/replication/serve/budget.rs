@@ -3,6 +3,9 @@
 //! The budget has to tell a bulk write from a write loop. A bulk write is over once every receiver
 //! has the data, so the bucket is large enough to send each of them a copy of all maps. A loop
 //! never stops, so it drains the bucket and is then held to the refill rate.
+//!
+//! Rumors draw on the same budget, and joins are exempt. A separate rate for transfers would have
+//! to be high enough for bulk writes and joins, and would then barely limit a write loop.
 
 use std::time::Duration;
 

@@ -1,6 +1,9 @@
 //! The same data crosses a slow link for only one member at a time. The others are referred to
 //! that member.
 //!
+//! Serving them all at once would send every copy over the slowest link, and without a referral,
+//! they could take a minute to find that member at random.
+//!
 //! The only trigger is the pace that requests ask for, because the requester is the one who
 //! measures the path.
 

@@ -3,6 +3,10 @@
 //! Entries are sent in version order, and each write moves its key to the end. If the owner
 //! overwrites keys faster than they are fetched, the transfer never catches up. A snapshot doesn't
 //! change, so the receiver ends up with the map as it was at one moment.
+//!
+//! The alternative is to declare a transfer complete at the version that was first announced. But
+//! then a newcomer would become ready without the keys that were overwritten in the meantime, and a
+//! key that is always written last would never arrive.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -3,7 +3,8 @@
 //! A pull either asks for records that the peer has announced, or compares the whole table. In a
 //! comparison, this node sends the sums of its buckets, the peer lists what it has in those that
 //! differ, and this node asks for the listed records that it lacks. A page arrives like a large
-//! value, so records of any size take the same path.
+//! value, so records of any size take the same path. That reuses the windows, the reassembly and
+//! the send budget.
 //!
 //! A few hundred differences touch every bucket, and the peer would list its whole table. So after
 //! a page with records that this node had already, the sums cover only the next range of keys, as

@@ -3,6 +3,9 @@
 //! A peer sends a receipt whenever it has fetched everything in this node's table. A writer that
 //! waits, or a node that is about to leave, asks for that with a handover. A writer only asks about
 //! the changes since its first unconfirmed write, which stays cheap in a large and busy table.
+//!
+//! A receipt covers a range of changes, so nothing is tracked per key. The ack of a rumor wouldn't
+//! do, because a rumor only announces a large value.
 
 use std::time::Duration;
 

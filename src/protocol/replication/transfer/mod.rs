@@ -1,8 +1,9 @@
 //! Transfers: a node fetches the entries and large values that rumors do not carry.
 //!
 //! This is the receiver's half of Scuttlebutt (van Renesse et al. 2008), and `serve` is the other.
-//! The receiver sets the pace: it asks for no more than the path to the server has room for. When
-//! there is more to fetch than that, the transfers take turns.
+//! The receiver sets the pace, because it can see what was lost and how fast the rest arrived. It
+//! asks for no more than the path to the server has room for. When there is more to fetch than
+//! that, the transfers take turns.
 
 mod assembly;
 mod entries;

@@ -25,6 +25,9 @@ const UPSTREAM_HOPS: u32 = 4;
 const QUEUE_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether datagrams larger than [`SAFE_DATAGRAM`] get through.
+///
+/// Each transfer infers this from its losses, rather than sending probes as in RFC 8899. A wrong
+/// guess only slows that one transfer a little, which isn't worth remembering or warning about.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Mtu {
     /// Short transfers never find out.
@@ -115,7 +118,8 @@ pub(crate) struct Requests {
     failures: u32,
     /// The number of consecutive requests that were answered with a promise.
     promises: u32,
-    /// The requests whose answers are still accepted, latest first.
+    /// The requests whose answers are still accepted, latest first. Any other answer could be a
+    /// replay, which might fill the empty copy of a peer that was forgotten and has come back.
     accepted: VecDeque<Request>,
     answer: Answer,
     /// The last server that has sent any data.

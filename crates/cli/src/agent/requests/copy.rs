@@ -5,6 +5,11 @@
 //!
 //! The changes travel over the same connection as the client's requests, and ahead of the replies
 //! that depend on them. So a client that falls back on its copy doesn't go back to an older value.
+//!
+//! Copying the whole table would make idle workers pay for every job key, and copying single keys
+//! would lose the flags that a worker hasn't read yet. The agent chooses the families, so that all
+//! languages follow one rule. A client still asks the agent whenever it can, or it would miss a
+//! write that another process has just made.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
