@@ -356,7 +356,7 @@ gv_member **gv_members(gv_node *node, const gv_filter *filter);
  * owner if the list isn't empty, and its first member has `is_self` set.
  *
  * This is not a lock: views differ for a few seconds after a change, and each side of a partition
- * assigns every key. To run jobs, see examples/jobs.rs.
+ * assigns every key. To run jobs, see docs/guide/RECIPES.md#divide-jobs-among-workers.
  */
 gv_member **gv_owners(gv_node *node, const char *key, int count, const gv_filter *filter);
 
@@ -410,7 +410,7 @@ void gv_unwatch(gv_changes *changes);
 /*
  * Sets a shared key to a string. It expires after `ttl`, or never if `ttl` is 0. The last write
  * wins. This is not consensus, and shared keys are lost if all members stop and none has a
- * `data_dir`; see docs/guide/SHARING.md.
+ * `data_dir`; see docs/operations/DATA_DIRECTORY.md.
  *
  * Within `timeout`, it waits like gv_wait_joined, writes, and waits until another member has a copy
  * and, with a `data_dir`, until the value is on disk. Success then means that the value would
