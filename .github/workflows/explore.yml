@@ -1,5 +1,5 @@
 # Looks for new bugs with fresh seeds. A failure here is a lead to follow rather than a verdict on
-# the commit, so it is kept apart from CI and from releases. See docs/internals/CONTRIBUTING.md.
+# the commit, so it is kept apart from CI and from releases. See docs/internals/CHECKS.md.
 name: Explore
 
 on:

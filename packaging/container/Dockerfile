@@ -45,7 +45,8 @@ EXPOSE 9000/udp
 # because the service's own name leads to a load balancer. Swarm only lists healthy containers in its
 # DNS, so also pass --no-healthcheck.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["grapevine", "health"]
-# On SIGTERM the agent leaves the cluster. Docker's 10 s grace period is normally enough.
+# On SIGTERM the agent leaves the cluster. Docker kills it after 10 s, so if calls can take longer,
+# pass --stop-timeout 40.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["grapevine"]
 CMD ["agent"]

@@ -10,6 +10,11 @@ struct Guide;
 #[doc = include_str!("../../docs/reference/CALLS.md")]
 struct Calls;
 
+/// Compiles the example for an embedded node.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/operations/DEPLOYMENT.md")]
+struct Deployment;
+
 /// Compiles the example for clusters without agents. The Python package's tests run the others.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/operations/TROUBLESHOOTING.md")]

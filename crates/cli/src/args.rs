@@ -901,7 +901,8 @@ pub struct AgentArgs {
     #[arg(long, env = "GRAPEVINE_HTTP", value_name = "ADDR", value_parser = name)]
     pub http: Option<String>,
     /// A file containing the token that HTTP clients must send, except to /health. Required unless
-    /// the --http address is a loopback address.
+    /// the --http address is a loopback address. In an encrypted cluster, the web page always needs
+    /// it.
     #[arg(
         long,
         env = "GRAPEVINE_HTTP_TOKEN_FILE",
