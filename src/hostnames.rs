@@ -4,9 +4,10 @@
 //! its own first lookup, even if it never uses this library. The bindings therefore call the
 //! functions below from `pthread_atfork` handlers. Those must not lock, so both sides poll.
 //!
-//! Two windows of some microseconds remain. One is when a slow lookup, which a fork has stopped
-//! waiting for, handles its answer. The other is when the node asks for the text of a system error,
-//! which in glibc can block the child's `setlocale`.
+//! A child can still inherit a lock in two cases, each of which lasts only microseconds. One is
+//! while a slow lookup, which the fork has stopped waiting for, handles its answer. The other is
+//! while the node asks for the text of a system error, which in glibc can block the child's
+//! `setlocale`.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};

@@ -118,7 +118,8 @@ pub(crate) struct Context {
     pub(crate) stats: Stats,
     pub(crate) incidents: Incidents,
     pub(crate) departures: Departures,
-    /// Whether every neighbor has fallen behind on this node's own map.
+    /// Whether every neighbor has fallen behind on this node's own map. Only then does a publisher
+    /// slow down, because one slow subscriber must not keep messages from the rest.
     pub(crate) is_ahead_of_neighbors: bool,
     /// The estimated round trip to an arbitrary member. It is the first guess for each path.
     pub(crate) rtt: RttEstimator,

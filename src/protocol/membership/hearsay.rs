@@ -5,9 +5,6 @@
 //! life is *doubted* at first. It takes part in the protocol, but the application isn't told and no
 //! rumor is started until fresh evidence confirms it. The detector probes doubted peers, so each
 //! one is soon either confirmed or reported as failed.
-//!
-//! Probing every peer would cost n² datagrams when a cluster starts, so records of recently started
-//! members are believed, and so are rumors from established peers.
 
 use std::time::Duration;
 
@@ -19,7 +16,7 @@ use crate::protocol::path::Sender;
 use crate::protocol::state::{Members, Record};
 
 /// A member that started within this many intervals can't have been gone for long. Believing it
-/// avoids a flood of probes when a whole cluster starts, or when everyone hears of one newcomer.
+/// avoids n² probes when a whole cluster starts, and a flood when everyone hears of one newcomer.
 const YOUNG_INTERVALS: u32 = 5;
 const MIN_YOUTH: Duration = Duration::from_secs(5);
 /// A large cluster takes longer to start, so its members count as young for longer. Otherwise they

@@ -34,7 +34,8 @@ pub(crate) use files::{
 };
 use log::Frame;
 
-/// How often a node checks whether there is anything to save, unless a writer is waiting.
+/// How often a node checks whether there is anything to save, unless a writer is waiting. Such a
+/// writer is only held up by the disk, and concurrent writers share a sync.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Each retry writes a whole snapshot, so a large one waits longer.
 const RETRY_BYTES_PER_SECOND: u64 = 4 << 20;

@@ -7,8 +7,7 @@
 //! that can't carry both.
 //!
 //! A separate stream for messages would need its own rumors, transfers and repair. The price of
-//! sharing the map's is that the checksum can't cover these entries, which is why their TTL is
-//! short.
+//! keeping them in the map is that its checksum can't cover them, which is why their TTL is short.
 
 use std::time::Duration;
 

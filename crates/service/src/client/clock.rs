@@ -2,7 +2,8 @@
 //!
 //! A timeout alone wouldn't say how long the request was on its way, and wall clocks differ. There
 //! is no request that asks for the clock, because the other side may be a Seneca server. A caller
-//! without a reading sends an ordinary request instead, which only a Grapevine provider refuses.
+//! without a reading sends its call with a deadline of zero instead. Seneca ignores that, whereas a
+//! Grapevine provider refuses the call, and its refusal contains a reading.
 
 use std::time::{Duration, Instant};
 

@@ -1,10 +1,9 @@
 //! Deployments whose links are always slow or long, and the time that such links need.
 //!
 //! Links are part of the deployment rather than a fault. A check that assumes a LAN adds the time
-//! that follows from their delays and rates.
-//!
-//! For data, that is 12 round trips, one full queue, and four times as long as the data takes at
-//! the link's rate, or at 256 kB per round trip if that is less.
+//! that follows from their delays and rates. For data, that is 12 round trips, one full queue, and
+//! four times as long as the data takes at the link's rate, or at 256 kB per round trip if that is
+//! less.
 //!
 //! Rates go down to 256 kbit/s and may differ by direction, queues hold up to 2 s of traffic, and
 //! round trips take up to 1.5 s. Two links in three have jitter or deliver in bursts, which delays
@@ -14,7 +13,8 @@
 //!
 //! The runs avoid deployments that no protocol could serve, so `Links::random` fits the links to
 //! the heartbeat interval and to the ordinary writes. Write loops and bursts aren't limited,
-//! because they end.
+//! because they end. But the holder of a lease only writes a burst of keys if the links carry it
+//! before the lease runs out.
 
 use std::time::Duration;
 

@@ -6,7 +6,7 @@
 //!
 //! The file has a header, followed by a line of JSON per write. It holds only hashes of the values.
 //! It is never synced, because it only has to last as long as the clients, and they don't survive a
-//! power cut.
+//! power cut. It is only created once a client writes a key that it may restore.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
