@@ -26,7 +26,7 @@ use crate::protocol::ReplyError;
 use crate::protocol::shared::{Encoded, ExportedEntry, ImportedEntry};
 use crate::table::Cell;
 
-/// The limit for an imported file. The largest backup that `shared export` writes is half of this.
+/// The limit for an imported file. A backup only exceeds it if the shared keys' limit was raised.
 const MAX_BACKUP_MIB: u64 = 1_024;
 /// In Base64, this much of a value fits on a line of any agent.
 const PIECE_BYTES: usize = 512 << 10;
