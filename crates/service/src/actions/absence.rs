@@ -34,7 +34,8 @@ enum Cause {
 pub(crate) enum Ending {
     Withdrawn,
     TimedOut,
-    /// Its provider still runs, but no longer expects it back.
+    /// Its provider still runs, but no longer expects it back. This includes a retirement whose
+    /// effect on the provider gets here before the request does.
     GivenUp,
     Forgotten,
     Retired,
@@ -74,17 +75,21 @@ impl Absence {
 }
 
 impl Ending {
-    /// Warns that calls for these patterns may reach other actions from now on.
-    pub(crate) fn log(self, patterns: &[Pattern]) {
-        let reason = match self {
-            Ending::Withdrawn => return,
+    /// Returns the reason for the log, or `None` if the ending needs no warning.
+    pub(crate) fn reason(self) -> Option<&'static str> {
+        Some(match self {
+            Ending::Withdrawn => return None,
             Ending::TimedOut => "no provider came back in time",
-            Ending::GivenUp => "the last provider no longer expects to offer them",
+            Ending::GivenUp => "they were retired, or their last provider stopped expecting them",
             Ending::Forgotten => "the last provider has been forgotten",
             Ending::Retired => "they were retired",
             Ending::Evicted => "too many patterns are absent",
-        };
-        if let Some(first) = patterns.first() {
+        })
+    }
+
+    /// Warns that calls for these patterns may reach other actions from now on.
+    pub(crate) fn log(self, patterns: &[Pattern]) {
+        if let (Some(reason), Some(first)) = (self.reason(), patterns.first()) {
             log_limited!(
                 Level::Warn,
                 (first, reason),

@@ -285,6 +285,22 @@ mod tests {
     }
 
     #[test]
+    fn retirement_is_named_if_the_provider_reacts_before_the_request_arrives() {
+        let listed = ["cmd:a".parse().unwrap()];
+        let mut absences = Absences::new(MINUTE);
+        absences.begin(origin(), listed.clone().into());
+        let mut reasons_after = |absent| {
+            let fate = |_: &Origin| Fate::Running { absent, withdrawing: &[] };
+            let ended = absences.review(origin().peer, fate, sync::now());
+            let ended = ended.iter().filter(|it| !it.patterns.is_empty());
+            Vec::from_iter(ended.filter_map(|it| it.ending.reason()))
+        };
+        assert!(reasons_after(&listed).is_empty());
+        let [reason] = reasons_after(&[])[..] else { panic!("the absence ends once") };
+        assert!(reason.starts_with(Ending::Retired.reason().unwrap()), "{reason}");
+    }
+
+    #[test]
     fn oldest_patterns_make_way_at_either_limit() {
         let long = "x".repeat(250);
         let long = format!("a:{long},b:{long},");
