@@ -3,18 +3,30 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::TcpListener;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use rustix::process::Signal;
+use rustix::process::{Signal, getgid};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::{Agent, Conversation, Process, lines, program, until};
+use crate::harness::agent::free_address;
+use crate::harness::{Agent, Conversation, Process, has, lines, program, until};
 
-const BACKUP: &str = include_str!("recorded/526234cc/backup.json");
+/// Backups of the same keys, each with its `listed_ms`. The second one also has `msgpack` for
+/// numbers that a JSON tool could change.
+const BACKUPS: [(&str, &str); 2] = [
+    (include_str!("recorded/526234cc/backup.json"), "1799124744984"),
+    (include_str!("recorded/fe75a81b/backup.json"), "1799182692324"),
+];
 const CONFIGURATION: &str = include_str!("recorded/526234cc/agent.toml");
+/// The settings that `CONFIGURATION` lacks. `interface` rules out `advertise`, so it has its own file.
+const MORE_SETTINGS: &str = include_str!("recorded/fe75a81b/agent.toml");
+const INTERFACE: &str = include_str!("recorded/fe75a81b/interface.toml");
+/// The values that a host removed after a long absence, and the reply to `shared_list` for them.
+const REMOVED: &[u8] = include_bytes!("recorded/fe75a81b/shared-keys.removed");
+const REMOVED_LIST: &str = include_str!("recorded/fe75a81b/shared-keys.removed.json");
 const KEYS: &str = include_str!("recorded/526234cc/keys");
 const WRITES: &str = include_str!("recorded/0.1.0.writes");
 
@@ -54,11 +66,17 @@ const LOGGED: &str = "cluster=shop; log=info,grapevine::detector=warn; log_share
 
 #[test]
 fn backup_restores_every_key_with_what_is_left_of_its_ttl() {
+    for (backup, listed_ms) in BACKUPS {
+        assert_restores_every_key(backup, listed_ms);
+    }
+}
+
+fn assert_restores_every_key(recorded: &str, recorded_ms: &str) {
     const HOUR_MS: u64 = 3_600_000;
     // `lease` had 24 hours left. The copy says how long ago that was, whatever today's date is.
     for (age_hours, hours_left) in [(2, Some(21)), (25, None)] {
         let listed_ms = UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 - age_hours * HOUR_MS;
-        let backup = BACKUP.replace("1799124744984", &listed_ms.to_string());
+        let backup = recorded.replace(recorded_ms, &listed_ms.to_string());
         let agent = Agent::start(&[]);
         let file = write_private(agent.folder.path(), "backup.json", &backup);
         agent.run(&["shared", "import", &file]).done();
@@ -76,6 +94,46 @@ fn backup_restores_every_key_with_what_is_left_of_its_ttl() {
         }
         assert_eq!(restored, expected);
     }
+}
+
+#[test]
+fn removed_keys_stay_untouched_while_a_node_runs_and_saves() {
+    let directory = TempDir::new().unwrap();
+    let removed = directory.path().join("shared-keys.removed");
+    fs::write(&removed, REMOVED).unwrap();
+    // The second run loads the first one's log, and compacts it.
+    for key in ["first", "second"] {
+        let agent = start_in(directory.path());
+        agent.run(&["shared", "set", key, "1"]).done();
+        agent.run(&["shared", "delete", key]).done();
+        assert_eq!(shared_entries(&agent), Vec::<Value>::new());
+        assert_eq!(agent.terminate().status, Some(0));
+        assert!(directory.path().join("shared-keys").exists());
+        assert_eq!(fs::read(&removed).unwrap(), REMOVED);
+    }
+}
+
+/// Follows the steps under "After a long absence" in `DATA_DIRECTORY.md`.
+#[test]
+fn removed_keys_can_be_recovered() {
+    let directory = TempDir::new().unwrap();
+    fs::write(directory.path().join("shared-keys"), REMOVED).unwrap();
+    let rescuer = start_in(directory.path());
+    let recorded: Value = serde_json::from_str(REMOVED_LIST).unwrap();
+    let recorded = recorded["entries"].as_array().unwrap();
+    let rescued = shared_entries(&rescuer);
+    assert_eq!(rescued.len(), recorded.len());
+    for (entry, expected) in rescued.iter().zip(recorded) {
+        assert!(has(entry, expected), "{entry} is not {expected}");
+    }
+
+    let backup = rescuer.run(&["shared", "export"]).done();
+    let member = Agent::start(&["--cluster", "shop"]);
+    let file = write_private(member.folder.path(), "backup.json", &backup);
+    member.run(&["shared", "import", &file]).done();
+    let key_and_value = |entry: &Value| json!([entry["key"], entry["value"]]);
+    let imported: Value = shared_entries(&member).iter().map(key_and_value).collect();
+    assert_eq!(imported, recorded.iter().map(key_and_value).collect::<Value>());
 }
 
 #[test]
@@ -101,9 +159,7 @@ fn configuration_keeps_every_setting() {
         CONFIGURATION.replace("127.0.0.1:9000", &seed.peer).replace("127.0.0.1:10101", &outsider);
     write_private(folder.path(), "agent.toml", &text);
 
-    // The harness would add options, which override the file.
-    let mut command = program(&["agent", "--config", "agent.toml", "--control", "control"]);
-    let process = Process::start(command.current_dir(&folder).env_remove("GRAPEVINE_KEY_FILE"));
+    let process = start_configured(folder.path(), &["--control", "control"]);
     let started: Value = serde_json::from_str(&process.next_line()).unwrap();
     let peer = started["peer"].as_str().unwrap();
     seed.sees(peer, json!({"state": "alive", "name": "web-1", "zone": "eu-west-1a"}));
@@ -122,17 +178,45 @@ fn configuration_keeps_every_setting() {
     until("the event command runs", || !lines(&events).is_empty());
     assert!(folder.path().join("data/lock").exists());
 
-    // The agent logs every setting that differs from its default.
-    until("the agent logs its settings", || process.errors().contains("joined a cluster"));
-    let log = process.errors().replace(" = ", "=").replace('"', "");
     let addresses = [format!("seed=[{}]", seed.peer), format!("client={outsider} for role:legacy")];
     for setting in LOGGED.split("; ").chain(addresses.iter().map(String::as_str)) {
-        let is_logged =
-            [' ', ',', '\n'].iter().any(|end| log.contains(&format!(" {setting}{end}")));
-        assert!(is_logged, "{setting} is not in {log}");
+        logs_setting(&process, setting);
     }
     process.signal(Signal::TERM);
     assert_eq!(process.end().status, Some(0));
+}
+
+#[test]
+fn configuration_keeps_its_advertised_addresses_and_access_settings() {
+    let folder = TempDir::new().unwrap();
+    let group = getgid().as_raw();
+    let gossip = free_address();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let calls = listener.local_addr().unwrap().to_string();
+    let text = MORE_SETTINGS
+        .replace("54321", &group.to_string())
+        .replace("127.0.0.2:9000", &gossip)
+        .replace("127.0.0.2:10101", &calls);
+    write_private(folder.path(), "agent.toml", &text);
+
+    let process = start_configured(folder.path(), &[]);
+    let started: Value = serde_json::from_str(&process.next_line()).unwrap();
+    assert_eq!(started["peer"], gossip);
+    let socket = fs::metadata(folder.path().join("control")).unwrap();
+    assert_eq!((socket.gid(), socket.mode() & 0o777), (group, 0o660));
+    logs_setting(&process, &format!("service.advertise={calls}"));
+    logs_setting(&process, "allow_plaintext=true");
+}
+
+#[test]
+fn configuration_keeps_its_interface() {
+    let folder = TempDir::new().unwrap();
+    write_private(folder.path(), "keys", KEYS);
+    write_private(folder.path(), "agent.toml", INTERFACE);
+    let process = start_configured(folder.path(), &["--control", "control"]);
+    let started: Value = serde_json::from_str(&process.next_line()).unwrap();
+    assert!(started["peer"].as_str().unwrap().starts_with("127.0.0.1:"), "{started}");
+    logs_setting(&process, "interface=127.0.0.1/32");
 }
 
 #[test]
@@ -168,6 +252,31 @@ fn record_of_writes_decides_about_every_key() {
         assert_eq!(failed["key"], "before");
         assert_eq!(failed["error"]["code"], "unknown_write");
     }
+}
+
+/// Starts an agent without seeds on a data directory of the recorded cluster.
+fn start_in(directory: &Path) -> Agent {
+    Agent::start(&["--cluster", "shop", "--data-dir", directory.to_str().unwrap()])
+}
+
+fn shared_entries(agent: &Agent) -> Vec<Value> {
+    let reply = agent.connect().done(json!({"do": "shared_list"}));
+    reply["entries"].as_array().unwrap().clone()
+}
+
+/// Starts an agent with the folder's `agent.toml`. The harness would add options, which override
+/// the file.
+fn start_configured(folder: &Path, options: &[&str]) -> Process {
+    let mut command = program(&["agent", "--config", "agent.toml"]);
+    Process::start(command.args(options).current_dir(folder).env_remove("GRAPEVINE_KEY_FILE"))
+}
+
+/// Waits until the agent logs a setting, which it does if that differs from its default.
+fn logs_setting(process: &Process, setting: &str) {
+    until(&format!("the agent logs {setting}"), || {
+        let log = process.errors().replace(" = ", "=").replace('"', "");
+        [' ', ',', '\n'].iter().any(|end| log.contains(&format!(" {setting}{end}")))
+    });
 }
 
 /// Writes a file that only this user can read, and returns its path.

@@ -1,12 +1,12 @@
 //! This version calls the members of earlier releases, and answers their calls.
 //!
 //! The recorded lines went between a caller that ran `make_calls` and a provider that ran
-//! `add_actions`. Never change a file in `recorded/526234cc`.
+//! `add_actions`. Never change a file in a release's directory under `recorded/`.
 
 use std::mem::discriminant;
 use std::sync::mpsc::{self, Receiver};
 
-use grapevine_cluster::Builder;
+use grapevine_cluster::{Builder, Node};
 use grapevine_service::{Context, Failure, Service};
 use serde_json::{Value, json};
 
@@ -14,6 +14,8 @@ use crate::common::secs;
 use crate::harness::{Client, Fake, LONG, finds, patient, until, with_others, without_keys};
 
 const ADVERTISEMENT: &[u8] = include_bytes!("../recorded/526234cc/advertisement.msgpack");
+/// This one has a pattern in each optional list: `vacant`, `withdrawing`, `absent` and `retiring`.
+const WITH_ABSENCES: &[u8] = include_bytes!("../recorded/fe75a81b/advertisement.msgpack");
 const REQUESTS: &str = include_str!("../recorded/526234cc/requests.jsonl");
 const RESPONSES: &str = include_str!("../recorded/526234cc/responses.jsonl");
 
@@ -45,11 +47,7 @@ fn caller_understands_the_recorded_advertisement_and_responses() {
         }
         line.send(&response)
     });
-    let node = provider().start().unwrap();
-    let extension = node.extension("service").unwrap();
-    extension.set(advertisement_at(&fake.addr())).unwrap();
-    let caller = patient().gossip(without_keys().seed(node.addr())).start().unwrap();
-    finds(&caller, "cmd:echo");
+    let (node, caller) = provider_and_caller(ADVERTISEMENT, &fake.addr());
     let [service] = &caller.services()[..] else { panic!("{:?}", caller.services()) };
     let patterns: Vec<String> = service.patterns.iter().map(ToString::to_string).collect();
     assert_eq!(patterns, ["cmd:echo", "cmd:fail", "cmd:vacant", "id:42,name:a*,on:true"]);
@@ -63,6 +61,45 @@ fn caller_understands_the_recorded_advertisement_and_responses() {
         let varying = ["id", "origin", "track", "time", "deadline", "timeout"];
         assert_has_fields(request, &recorded, &varying);
     }
+}
+
+#[test]
+fn caller_reads_the_patterns_of_an_advertisement_with_absences() {
+    let _others = with_others();
+    let fake = Fake::start(|_| panic!("nobody makes a call"));
+    let (_provider, caller) = provider_and_caller(WITH_ABSENCES, &fake.addr());
+    let [service] = &caller.services()[..] else { panic!("{:?}", caller.services()) };
+    let patterns: Vec<String> = service.patterns.iter().map(ToString::to_string).collect();
+    assert_eq!(patterns, ["cmd:echo", "cmd:retiring", "cmd:vacant", "id:42,name:a*,on:true"]);
+    assert_eq!(service.addr, fake.addr());
+}
+
+#[test]
+fn caller_understands_the_recorded_absences() {
+    let _others = with_others();
+    let fake = Fake::start(|_| panic!("nobody makes a call"));
+    let absent_for =
+        |caller: &Service| Vec::from_iter(caller.absent().iter().map(ToString::to_string));
+
+    // The same provider published this earlier, while it still served all its patterns.
+    let before = include_bytes!("../recorded/fe75a81b/advertisement-before.msgpack");
+    let (node, caller) = provider_and_caller(before, &fake.addr());
+    node.extension("service").unwrap().set(advertisement_at(WITH_ABSENCES, &fake.addr())).unwrap();
+    until("both are absent", || absent_for(&caller) == ["cmd:absent", "cmd:withdrawing"]);
+
+    // A withdrawal only concerns the callers that have seen the pattern on offer.
+    let newcomer = patient().gossip(without_keys().seed(node.addr())).start().unwrap();
+    finds(&newcomer, "cmd:echo");
+    until("one is absent", || absent_for(&newcomer) == ["cmd:absent"]);
+}
+
+/// Starts a node that publishes a recorded advertisement, and a caller that has read it.
+fn provider_and_caller(advertisement: &[u8], addr: &str) -> (Node, Service) {
+    let node = provider().start().unwrap();
+    node.extension("service").unwrap().set(advertisement_at(advertisement, addr)).unwrap();
+    let caller = patient().gossip(without_keys().seed(node.addr())).start().unwrap();
+    finds(&caller, "cmd:echo");
+    (node, caller)
 }
 
 fn provider() -> Builder {
@@ -116,10 +153,10 @@ fn parse(lines: &str) -> Vec<Value> {
     lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// The recorded advertisement, with another address in place of its first value.
-fn advertisement_at(addr: &str) -> grapevine_cluster::Value {
+/// A recorded advertisement, with another address in place of its first value.
+fn advertisement_at(advertisement: &[u8], addr: &str) -> grapevine_cluster::Value {
     const SHORT_STRING: u8 = 0xa0;
-    let (head, rest) = ADVERTISEMENT.split_at(b"\x83\xa4addr".len());
+    let (head, rest) = advertisement.split_at(b"\x83\xa4addr".len());
     let tail = &rest[1 + usize::from(rest[0] - SHORT_STRING)..];
     let marker = [SHORT_STRING + addr.len() as u8];
     grapevine_cluster::Value::from_msgpack([head, &marker, addr.as_bytes(), tail].concat())

@@ -11,7 +11,7 @@ use std::time::UNIX_EPOCH;
 
 use grapevine_cluster::keyring::{Keyring, SecretKey};
 use grapevine_cluster::sim::Sim;
-use grapevine_cluster::{Builder, Node, SetOptions, Value};
+use grapevine_cluster::{Builder, Error, Node, Removal, SetOptions, Value};
 use grapevine_testkit::nodes::{addr, at, live_peers};
 use grapevine_testkit::{checked_sim, secs};
 
@@ -67,6 +67,73 @@ fn every_shared_key_keeps_its_value_ttl_writer_and_time() {
         let node = sim.start(with_seeds()).unwrap();
         let expected = fs::read_to_string(release.join("shared-keys.txt")).unwrap();
         assert_eq!(listing(&sim, &node), expected);
+    }
+}
+
+#[test]
+fn every_shared_key_keeps_its_note_and_version() {
+    for release in releases_with_notes() {
+        let sim = checked_sim(1);
+        // TTLs only keep counting if the clock is later than the last save.
+        sim.run_for(secs(300));
+        load(&sim, &release, "with-notes");
+        let node = sim.start(with_notes()).unwrap();
+        let expected = fs::read_to_string(release.join("shared-keys-with-notes.txt")).unwrap();
+        assert_eq!(listing_with_notes(&sim, &node), expected);
+    }
+}
+
+#[test]
+fn recorded_versions_still_work_as_conditions() {
+    for release in releases_with_notes() {
+        let sim = checked_sim(1);
+        sim.run_for(secs(LISTED_AT));
+        let seed = sim.start(peer(0)).unwrap();
+        load(&sim, &release, "with-notes");
+        let _node = sim.start(with_notes()).unwrap();
+        sim.run_for(secs(60));
+
+        // The seed has no directory, so it has received these records from the node.
+        let shared = seed.shared();
+        let recorded = fs::read_to_string(release.join("shared-keys-with-notes.txt")).unwrap();
+        for line in recorded.lines() {
+            let words: Vec<&str> = line.split(' ').collect();
+            let [key, _, _, _, _, version, ..] = words[..] else { panic!("{line}") };
+            shared.edit(key).if_version(version).set("edited").unwrap();
+            let repeated = shared.edit(key).if_version(version).set("again");
+            assert!(matches!(repeated, Err(Error::Conflict { .. })), "{key}");
+        }
+    }
+}
+
+#[test]
+fn every_deletion_keeps_its_writer_and_note() {
+    for release in releases_with_notes() {
+        let sim = checked_sim(1);
+        let seed = sim.start(peer(0)).unwrap();
+        seed.wait_joined(secs(20)).unwrap();
+        for key in ["deleted/in_log", "deleted/in_snapshot"] {
+            seed.shared().set(key, "stale").unwrap();
+        }
+        let watch = seed.shared().watch("deleted/");
+        sim.run_for(secs(300));
+        load(&sim, &release, "with-notes");
+        let _node = sim.start(with_notes()).unwrap();
+        sim.run_for(secs(60));
+
+        let mut deletions = Vec::new();
+        for change in watch.try_iter() {
+            let entry = change.entry();
+            if let Some(Removal::Deleted { writer, note, .. }) = &entry.removal {
+                deletions.push(format!("{} {writer} {note:?}", entry.key));
+            }
+        }
+        deletions.sort();
+        let expected = [
+            r#"deleted/in_log 10.0.0.1:9000 Some("rolled back")"#,
+            r#"deleted/in_snapshot web-1 Some("no longer used")"#,
+        ];
+        assert_eq!(deletions, expected);
     }
 }
 
@@ -198,6 +265,47 @@ fn record_this_version() {
         sim.run_for(secs(60));
         save(&sim, &release, directory);
     }
+    record_with_notes(&release);
+}
+
+/// Records conditional writes and notes, both in the snapshot and in the log.
+fn record_with_notes(release: &Path) {
+    let sim = checked_sim(1);
+    let seed = sim.start(peer(0)).unwrap();
+    sim.run_for(secs(60));
+    let first = seed.shared();
+    first.set("plain", 1).unwrap();
+    first.edit("created").if_absent().note("ann: \"première\" 🍇").set(true).unwrap();
+    first.edit("longest_note").note(&"n".repeat(128)).set(&large()).unwrap();
+    let lease = first.edit("lease").if_absent().note("held by web-1");
+    lease.set_with("web-1", SetOptions::new().ttl(secs(3_600))).unwrap();
+    for key in ["edited", "note_dropped", "deleted/in_snapshot", "deleted/in_log", "recreated"] {
+        first.edit(key).note("first draft").set("old").unwrap();
+    }
+    first.edit("deleted/in_snapshot").note("no longer used").delete().unwrap();
+    first.delete("recreated").unwrap();
+
+    let node = sim.start(with_notes()).unwrap();
+    sim.run_for(secs(10));
+    let shared = node.shared();
+    let version_of = |key| shared.entry(key).unwrap().version;
+    shared.edit("edited").if_version(&version_of("edited")).note("bob").set("new").unwrap();
+    shared.set("note_dropped", "new").unwrap();
+    shared.edit("recreated").if_absent().set("new").unwrap();
+    let version = version_of("deleted/in_log");
+    shared.edit("deleted/in_log").if_version(&version).note("rolled back").delete().unwrap();
+    shared.edit("expired").note("brief").set_with(1, SetOptions::new().ttl(secs(120))).unwrap();
+
+    // Replacing a write from a clock that is an hour ahead gives the record a lead, which is part
+    // of its version.
+    let ahead = sim.start_with_clock(peer(1), 3_600_000).unwrap();
+    ahead.wait_joined(secs(20)).unwrap();
+    ahead.shared().set("with_lead", "old").unwrap();
+    sim.run_for(secs(5));
+    shared.edit("with_lead").if_version(&version_of("with_lead")).set("new").unwrap();
+    sim.run_for(secs(30));
+    save(&sim, release, "with-notes");
+    fs::write(release.join("shared-keys-with-notes.txt"), listing_with_notes(&sim, &node)).unwrap();
 }
 
 fn in_shop(number: u8) -> Builder {
@@ -216,6 +324,10 @@ fn with_seeds() -> Builder {
     member_at(addr(0)).data_dir("with-seeds")
 }
 
+fn with_notes() -> Builder {
+    member_at(addr(0)).data_dir("with-notes")
+}
+
 fn peer(index: usize) -> Builder {
     let (address, name) = PEERS[index];
     let builder = member_at(address.parse().unwrap());
@@ -228,6 +340,14 @@ fn peer(index: usize) -> Builder {
 fn releases() -> Vec<PathBuf> {
     let paths = fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path());
     let releases: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
+    assert!(!releases.is_empty());
+    releases
+}
+
+/// Every release but 526234cc, which had neither notes nor versions.
+fn releases_with_notes() -> Vec<PathBuf> {
+    let mut releases = releases();
+    releases.retain(|release| !release.ends_with("526234cc"));
     assert!(!releases.is_empty());
     releases
 }
@@ -262,6 +382,16 @@ fn listing(sim: &Sim, node: &Node) -> String {
         let ttl = entry.ttl.map(|ttl| ttl.as_secs_f64().round());
         let hex: String = entry.value.as_msgpack().iter().map(|it| format!("{it:02x}")).collect();
         writeln!(text, "{} {} {written_ms} {ttl:?} 0x{hex}", entry.key, entry.writer).unwrap();
+    }
+    text
+}
+
+/// Like `listing`, with each key's version and note at the end of its line.
+fn listing_with_notes(sim: &Sim, node: &Node) -> String {
+    let lines = listing(sim, node);
+    let mut text = String::new();
+    for (line, entry) in lines.lines().zip(node.shared().list("")) {
+        writeln!(text, "{line} {} {:?}", entry.version, entry.note).unwrap();
     }
     text
 }
