@@ -23,6 +23,8 @@ const DEFAULT_CLUSTER: &str = "grapevine";
 pub(crate) const MAX_KEY_BYTES: usize = 256;
 /// The highest setting of `limits.value_bytes`.
 pub const MAX_VALUE_BYTES: usize = 16 << 20;
+/// How many tombstones are kept of those that hide a shared value without a TTL.
+pub const KEPT_DELETIONS: usize = 32_768;
 
 /// A node's settings, which the methods of [`Builder`](crate::Builder) describe. Not public API.
 #[doc(hidden)]
@@ -50,6 +52,8 @@ pub struct Config {
     pub send_budget: usize,
     pub limits: Limits,
     pub initial: Vec<(String, Value)>,
+    /// Only simulations change this, because all members have to keep the same tombstones.
+    pub kept_deletions: usize,
 }
 
 impl Default for Config {
@@ -76,6 +80,7 @@ impl Default for Config {
             send_budget: 1 << 20,
             limits: Limits::default(),
             initial: Vec::new(),
+            kept_deletions: KEPT_DELETIONS,
         }
     }
 }

@@ -290,6 +290,8 @@ pub struct Stats {
     pub shared_bytes: usize,
     /// The number of deleted and expired shared keys that this node remembers.
     pub shared_tombstones: usize,
+    /// The number of saved shared keys that this node is [withholding](crate::SharedKeys::withheld).
+    pub shared_keys_withheld: usize,
 }
 
 #[cfg(test)]

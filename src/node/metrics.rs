@@ -86,6 +86,11 @@ fn write(node: &Node) -> String {
             "Deleted and expired shared keys on record.",
             stats.shared_tombstones,
         ),
+        (
+            "shared_keys_withheld",
+            "Saved shared keys that may have been deleted, and wait for an operator.",
+            stats.shared_keys_withheld,
+        ),
     ];
     for (name, help, value) in shared {
         text.single(name, "gauge", help, value);

@@ -31,4 +31,5 @@ pub use context::output::{LogLine, Output};
 pub use core::Core;
 pub(crate) use join::JoinId;
 pub(crate) use phase::Phase;
+pub(crate) use replication::shared::Verdict;
 pub use replication::shared::{SharedChange, WriteTerms};

@@ -9,6 +9,7 @@ mod watch;
 mod keys;
 mod edit;
 mod history;
+mod withheld;
 
 pub use edit::SharedEdit;
 pub use entry::{Removal, SharedEntry};

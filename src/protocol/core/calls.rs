@@ -77,6 +77,7 @@ impl Core {
             shared_keys: self.table().size().keys,
             shared_bytes: self.table().size().bytes,
             shared_tombstones: self.table().tombstones(),
+            shared_keys_withheld: self.withheld().len(),
             backlog: backlogs.into_iter().max().unwrap_or(0),
             save_failing: self.saver().is_some_and(|saver| saver.is_failing(self.cx.now)),
             overloaded: self.is_overloaded(),
