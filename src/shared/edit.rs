@@ -14,8 +14,9 @@ use crate::value::{IntoValue, Value};
 ///
 /// The node checks the condition and writes in one step, so the result is exact among everything
 /// that writes through this node. **Across members, a condition is not a lock**: two members that
-/// haven't yet seen each other's write both succeed, and the later write wins. So send all edits of
-/// a key through one node.
+/// haven't yet seen each other's write both succeed, and the later write wins. The loser often
+/// finds out when it [waits for confirmation](SharedWrite::wait_replicated), but to be sure, send
+/// all edits of a key through one node.
 #[derive(Clone, Debug)]
 #[must_use = "call `set` or `delete` to write"]
 pub struct SharedEdit<'a> {
@@ -28,18 +29,21 @@ impl SharedKeys {
     /// Starts a write that has a condition or a note.
     ///
     /// ```
-    /// use grapevine_cluster::{Error, Node};
+    /// use grapevine_cluster::{Error, Node, SetOptions};
+    /// use std::time::Duration;
     ///
+    /// let timeout = Duration::from_secs(10);
     /// let shared = Node::builder().start()?.shared();
-    /// shared.edit("blocked").if_absent().set(&["eve"])?;
+    /// shared.edit("blocked").if_absent().set(&["eve"])?.wait_replicated(timeout)?;
     ///
     /// while let Some(entry) = shared.entry("blocked") {
     ///     let mut names: Vec<String> = entry.decode()?;
     ///     names.push("mallory".to_owned());
-    ///     match shared.edit("blocked").if_version(&entry.version).note("spam").set(&names) {
+    ///     let edit = shared.edit("blocked").if_version(&entry.version).note("spam");
+    ///     match edit.set_with(&names, SetOptions::new().ttl(entry.ttl)) {
     ///         Err(Error::Conflict { .. }) => continue,
-    ///         result => result?,
-    ///     };
+    ///         result => result?.wait_replicated(timeout)?,
+    ///     }
     ///     break;
     /// }
     /// # assert_eq!(shared.get::<Vec<String>>("blocked")?.unwrap(), ["eve", "mallory"]);

@@ -5,6 +5,7 @@
 
 mod entry;
 mod conflicts;
+mod contests;
 mod watch;
 mod keys;
 mod edit;

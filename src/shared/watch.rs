@@ -12,6 +12,7 @@ use crate::protocol::layer::{Layer, Maps, News};
 use crate::protocol::state::{Members, SharedRecord, SortedMap, Stored};
 use crate::runtime::subscription::{Subscribers, Subscription};
 use crate::shared::conflicts::report_if_lost;
+use crate::shared::contests::Contests;
 use crate::shared::entry::{Removal, SharedEntry};
 use crate::sync::Mutex;
 use crate::value::Key;
@@ -25,6 +26,7 @@ pub(super) struct Watches {
     subscribers: Arc<Mutex<Subscribers>>,
     capacity: usize,
     is_table_readable: bool,
+    pub(super) contests: Contests,
 }
 
 impl Watches {
@@ -33,6 +35,7 @@ impl Watches {
             subscribers: Arc::default(),
             capacity: maps.config().limits.events,
             is_table_readable: maps.is_table_readable(),
+            contests: Contests::default(),
         }
     }
 
@@ -46,6 +49,7 @@ impl Layer for Watches {
     fn update(&mut self, maps: &mut Maps<'_>, news: &News) {
         for stored in &news.shared {
             report_if_lost(maps, stored);
+            self.contests.update(stored);
         }
         if !self.is_table_readable {
             self.is_table_readable = maps.is_table_readable();

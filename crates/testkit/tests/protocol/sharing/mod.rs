@@ -4,6 +4,7 @@
 //! libraries, and cite the bug reports.
 
 mod backups;
+mod conditions;
 // The counting allocator overflows the stack on Windows with MinGW.
 #[cfg(not(windows))]
 mod costs;
