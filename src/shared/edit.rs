@@ -82,6 +82,8 @@ impl<'a> SharedEdit<'a> {
     /// On error, nothing is written.
     ///
     /// - [`Error::Conflict`] if the condition doesn't hold.
+    /// - [`Error::NotJoined`] if the key has to be absent, but this node is one of several seeds,
+    ///   has started alone, and hasn't met a member since.
     /// - [`Error::NoteTooLong`] if the note exceeds the limit.
     /// - The errors of [`SharedKeys::set`].
     pub fn set(self, value: impl IntoValue) -> Result<SharedWrite, Error> {

@@ -89,6 +89,44 @@ fn write_without_a_condition_is_confirmed_by_a_later_one() {
 }
 
 #[test]
+fn seed_that_has_started_alone_writes_no_default() {
+    each_seed(|sim| {
+        let seed = |number| builder(number).seed(addr(1));
+        let first = Member::join(sim, seed(0));
+        first.shared.set("payments", "off").unwrap();
+        sim.cut(&[addr(0).into()], &[addr(1).into()]);
+        let members = [first, Member::join(sim, seed(1))];
+        let blocked = &members[1].shared;
+        let error = blocked.edit("payments").if_absent().set("on").unwrap_err();
+        assert!(matches!(error, Error::NotJoined { .. }), "{error}");
+        let write = blocked.set(KEY, "a").unwrap();
+        blocked.edit(KEY).if_version(write.version().unwrap()).set("b").unwrap();
+
+        sim.heal();
+        let is_refused = || {
+            let result = blocked.edit("payments").if_absent().set("on");
+            matches!(result, Err(Error::NotJoined { .. }))
+        };
+        assert!(sim.run_until(GRACE, || !is_refused()));
+        settle(sim, &members, 2);
+        assert_all_read(&members, "payments", Some("off"));
+        for member in &members {
+            member.shared.edit(&member.node.addr().to_string()).if_absent().set(1).unwrap();
+        }
+    });
+}
+
+#[test]
+fn new_cluster_takes_defaults_once_a_second_seed_is_ready() {
+    each_seed(|sim| {
+        let members = [0, 1].map(|number| Member::join(sim, builder(number).seed(addr(1))));
+        for member in &members {
+            member.shared.edit(&member.node.addr().to_string()).if_absent().set(1).unwrap();
+        }
+    });
+}
+
+#[test]
 fn refused_default_is_not_told_to_retry() {
     let sim = &checked_sim(1);
     let members = cluster_with_key(sim, 1);
