@@ -32,8 +32,8 @@ pub struct SharedEntry {
     pub ttl: Option<Duration>,
     /// The member that wrote the value. It may have left long ago.
     pub writer: Name,
-    /// When the value was written, by the writer's clock. If the previous writer's clock was up
-    /// to ten minutes ahead, it is just after that write instead.
+    /// When the value was written, by the writer's clock. If clocks differ, that can be earlier
+    /// than the write that it has replaced.
     #[serde(rename = "written_ms", serialize_with = "unix_milliseconds")]
     pub written: SystemTime,
     /// Identifies the write, for [`SharedEdit::if_version`](crate::SharedEdit::if_version). It is

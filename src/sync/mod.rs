@@ -59,8 +59,13 @@ mod system {
 
     /// The wall clock in milliseconds since the Unix epoch, or 1 if it is set earlier than that.
     pub(crate) fn wall_clock() -> u64 {
+        wall_micros() / 1_000
+    }
+
+    /// The same in microseconds.
+    pub(crate) fn wall_micros() -> u64 {
         let since =
-            SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_millis());
+            SystemTime::now().duration_since(UNIX_EPOCH).map_or(1_000, |since| since.as_micros());
         u64::try_from(since).unwrap_or(u64::MAX)
     }
 
@@ -84,7 +89,7 @@ pub(crate) use model::random;
 #[cfg(all(test, shuttle))]
 pub(crate) use model::{
     AtomicBool, AtomicU64, Condvar, Mutex, MutexGuard, Ordering, Receiver, Sender, now, receive,
-    thread, unbounded, unpredictable, uptime, wall_clock,
+    thread, unbounded, unpredictable, uptime, wall_clock, wall_micros,
 };
 #[cfg(not(all(test, shuttle)))]
 pub(crate) use system::*;

@@ -244,15 +244,14 @@ class Table:
 
     def write(self, key, value, writer):
         """Store an encoded value, or a tombstone for None, and return the new entry."""
-        clock = time.time_ns() // 1000
-        timestamp = written = clock
+        timestamp = written = time.time_ns() // 1000
         if key in self.entries:
             old = self.entries[key].record
-            written = max(clock, old.timestamp - old.lead + 1)
-            timestamp = max(written, old.timestamp)
-            if written - clock > MAX_SKEW:
-                written = clock
-                timestamp = old.timestamp + 1
+            old_written = old.timestamp - old.lead
+            if old_written - written < 1000:
+                written = max(written, old_written + 1)
+            wins_by_lead = old_written < written < old.timestamp - MAX_SKEW
+            timestamp = max(written, old.timestamp if wins_by_lead else old.timestamp + 1)
         ttl = None
         if value is None:
             keep = self.entries[key].keep_for_deletion() if key in self.entries else 10 * DAY

@@ -14,7 +14,7 @@ mod time;
 pub(crate) use channel::{Receiver, Sender, receive, unbounded};
 pub(crate) use lock::{Condvar, Mutex, MutexGuard};
 pub(crate) use shuttle::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-pub(crate) use time::{elapsed, is_passing, now, pass, uptime, wall_clock};
+pub(crate) use time::{elapsed, is_passing, now, pass, uptime, wall_clock, wall_micros};
 
 /// Resets the clock and the threads for a new execution.
 pub(crate) fn reset() {

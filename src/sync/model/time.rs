@@ -80,6 +80,10 @@ pub(crate) fn wall_clock() -> u64 {
     1_600_000_000_000 + elapsed().as_millis() as u64
 }
 
+pub(crate) fn wall_micros() -> u64 {
+    wall_clock() * 1_000
+}
+
 pub(super) fn sleep(duration: Duration) {
     Alarm::new(now().checked_add(duration)).wait();
 }

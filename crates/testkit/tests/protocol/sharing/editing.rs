@@ -57,6 +57,24 @@ fn version_is_the_same_everywhere_and_changes_with_every_write() {
 }
 
 #[test]
+fn write_that_is_lost_in_a_crash_does_not_share_its_version_with_the_next() {
+    for clock_ms in [0, 20_000, 86_400_000] {
+        let sim = &checked_sim(1);
+        let ahead = Member::new(sim.start_with_clock(builder(0), clock_ms).unwrap());
+        ahead.shared.set("k", "base").unwrap();
+        let crashing = Member::join(sim, builder(1));
+        sim.isolate(crashing.node.addr());
+        let lost = crashing.shared.set("k", "lost").unwrap();
+        sim.run_for(secs(1));
+        sim.cut_power(&crashing.node);
+        sim.heal();
+        let restarted = Member::join(sim, builder(1));
+        assert_eq!(restarted.get("k").as_deref(), Some("base"));
+        assert_ne!(restarted.shared.set("k", "next").unwrap().version(), lost.version());
+    }
+}
+
+#[test]
 fn write_whose_condition_fails_changes_nothing() {
     let sim = &checked_sim(1);
     let members = cluster(sim, 1);
