@@ -158,6 +158,11 @@ pub enum Rule {
     NewcomersHaveSharedKeys,
     /// A node restarts with the writes that it had confirmed, or had held for a few seconds.
     SavedKeysComeBack,
+    /// A confirmed key that nobody has deleted survives restarts, partitions, merges and wrong
+    /// clocks, even if deletions are forgotten meanwhile.
+    UndeletedKeysSurvive,
+    /// A host that withholds keys names them, and becomes ready once an operator has decided.
+    WaitingHostsHaveAWayOut,
     /// A table that is kept from a watch of the shared keys equals `list`.
     SharedWatchMatchesList,
     /// Only messages that were accepted arrive, at most once, and in the order of their publisher.

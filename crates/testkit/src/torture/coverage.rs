@@ -52,6 +52,8 @@ pub(super) enum Operation {
     SetSharedBeyondLimit,
     DeleteShared,
     ReportLostWrite,
+    KeepWithheld,
+    DropWithheld,
     WaitReplicated,
     ListShared,
     WatchShared,

@@ -10,6 +10,7 @@ mod deployment;
 mod disks;
 mod excuse;
 mod finale;
+mod forgetting;
 mod last_messages;
 mod links;
 mod lost_writes;
@@ -36,6 +37,7 @@ use std::time::Duration;
 
 use grapevine_cluster::Error;
 use grapevine_cluster::internals::{Draws, Engine, Purpose, Statistics, Violation};
+use grapevine_cluster::sim::Sim;
 
 pub use coverage::Coverage;
 pub use deployment::{Batching, Deployment, Seeding};
@@ -98,6 +100,24 @@ pub struct Outcome {
     pub violations: Vec<Violation>,
 }
 
+impl Outcome {
+    /// Adds the results of a trial, which has had a simulation of its own.
+    fn add_trial(&mut self, sim: &Sim, coverage: &Coverage, violations: &[Violation]) {
+        for violation in violations {
+            if self.violations.iter().all(|earlier| earlier.rule != violation.rule) {
+                self.violations.push(violation.clone());
+            }
+        }
+        self.coverage.add(coverage);
+        self.simulated += sim.elapsed();
+        let engine = sim.engine();
+        self.statistics.add(&engine.statistics());
+        self.steps += engine.steps();
+        self.trace_hash ^= engine.trace_hash();
+        self.record += engine.recorded();
+    }
+}
+
 impl Torture {
     /// Creates a run with a random setup that depends on the seed of the plan.
     pub fn new(plan: Plan) -> Torture {
@@ -138,6 +158,7 @@ pub fn torture(torture: &Torture) -> Result<Outcome, Error> {
     let mut outcome = run.into_outcome(played);
     let has_keys = torture.deployment.has_keys;
     overload::add_trial(&mut outcome, torture.plan.seed, &torture.links, has_keys);
+    forgetting::add_trial(&mut outcome, torture.plan.seed);
     Ok(outcome)
 }
 

@@ -119,18 +119,7 @@ impl<'a> Cluster<'a> {
 
     pub(super) fn add_to(mut self, outcome: &mut Outcome, played: Played) {
         self.violations.extend(played.err());
-        for violation in &self.violations {
-            if outcome.violations.iter().all(|earlier| earlier.rule != violation.rule) {
-                outcome.violations.push(violation.clone());
-            }
-        }
-        outcome.coverage.add(&self.coverage);
-        outcome.simulated += self.now();
-        let engine = self.sim.engine();
-        outcome.statistics.add(&engine.statistics());
-        outcome.steps += engine.steps();
-        outcome.trace_hash ^= engine.trace_hash();
-        outcome.record += engine.recorded();
+        outcome.add_trial(&self.sim, &self.coverage, &self.violations);
     }
 
     // Starting and stopping.
