@@ -31,10 +31,26 @@ test('the poller takes its share, and all jobs once it is alone', async (t) => {
   assert.equal(poller.exitCode, null)
 })
 
-test('editors that share an agent lose no edit', async (t) => {
+/** The function under "Editing a value safely". */
+function editingRecipe() {
   const guide = readFileSync(join(__dirname, '../README.md'), 'utf8')
   const [, source] = /### Editing a value safely.*?```js\n(.*?)```/s.exec(guide)
-  const allow = new Function(`return ${source}`)()
+  return new Function(`return ${source}`)()
+}
+
+test('an edit keeps the rest of the entry, and is safe to repeat', async (t) => {
+  const allow = editingRecipe()
+  const node = await start(t)
+  await node.shared.set('flags/beta', [2n ** 63n + 1n], { ttl: 3_600_000 })
+  await allow(node, 'ana')
+  await allow(node, 'ana')
+  const { value, ttl_ms } = await node.shared.entry('flags/beta')
+  assert.deepEqual(value, [2n ** 63n + 1n, 'ana'])
+  assert(ttl_ms > 3_000_000)
+})
+
+test('editors that share an agent lose no edit', async (t) => {
+  const allow = editingRecipe()
   const { control } = await startAgent(t)
   const nodes = await Promise.all([1, 2, 3].map(() => attach(t, { control })))
   const customers = Array.from({ length: 30 }, (_, number) => number)

@@ -112,6 +112,16 @@ def test_guide_loses_no_edit(node):
     assert sorted(node.shared["blocked"]) == list(range(100))
 
 
+def test_guide_keeps_the_rest_and_is_safe_to_repeat(node, other):
+    names = {"grapevine": grapevine}
+    exec(example("python", "python"), names)
+    node.shared.set("blocked", [2**63 + 1], ttl=3600)
+    for _ in range(2):
+        names["block"](node, "mallory")
+        entry = other.shared.entry("blocked")
+        assert entry.value == [2**63 + 1, "mallory"] and 3000 < entry.ttl < 3700
+
+
 @pytest.mark.skipif("PKG_CONFIG_PATH" not in os.environ, reason="needs the C library")
 def test_guide_in_c(tmp_path):
     headers = "".join(f"#include <{it}.h>\n" for it in ["grapevine", "stdio", "stdlib", "string"])
@@ -119,7 +129,10 @@ def test_guide_in_c(tmp_path):
     int main(void) {
         gv_node *node = gv_start(NULL);
         gv_shared_set_json(node, "limit", "5", 0, -1);
-        return raise_limit(node) || strcmp(gv_shared_get(node, "limit"), "15");
+        if (raise_limit(node) || gv_shared_get_entry(node, "limit")->ttl != -1) return 1;
+        gv_shared_set_json(node, "limit", "5", 3600000, -1);
+        if (raise_limit(node) || gv_shared_get_entry(node, "limit")->ttl < 3000000) return 2;
+        return strcmp(gv_shared_get(node, "limit"), "15");
     }
     """
     (tmp_path / "edit.c").write_text(headers + example("c", "c") + main)

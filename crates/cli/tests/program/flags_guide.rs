@@ -10,10 +10,12 @@ use crate::harness::process::program_within;
 use crate::harness::{Agent, PROGRAM, Process, all_alive, skip_without, until};
 
 const PAGE: &str = include_str!("../../../../docs/guide/FLAGS.md");
+/// A value whose numbers don't survive jq 1.6.
+const SHOP: &str = r#"{"owner":1234567890123456789,"rate":1.0,"blocked":[1234567890123456789]}"#;
 
 #[test]
 fn concurrent_edits_are_all_kept_and_can_be_rolled_back() {
-    if skip_without(&["jq", "-V"]) {
+    if skip_without_tools() {
         return;
     }
     let agent = Agent::start(&[]);
@@ -21,15 +23,57 @@ fn concurrent_edits_are_all_kept_and_can_be_rolled_back() {
     start(&agent, create).end().done();
     assert_eq!(start(&agent, create).end().status, Some(3));
     let first = entry(&agent);
-    for editor in [(); 6].map(|()| start(&agent, edit)) {
+    let names = ["a", "b", "c", "d", "e", "f", "a"];
+    for editor in names.map(|name| start(&agent, &edit.replace("mallory", name))) {
         assert_eq!(editor.end().status, Some(0));
     }
     assert_eq!(entry(&agent)["value"]["blocked"].as_array().unwrap().len(), 6);
 
     let [roll_back] = scripts("Find out who changed it, and roll back");
-    start(&agent, &format!("version=unknown\n{roll_back}")).end().failed();
+    assert_eq!(start(&agent, &format!("version=unknown\n{roll_back}")).end().status, Some(1));
     start(&agent, &format!("version={}\n{roll_back}", first["version"])).end().done();
     assert_eq!(entry(&agent)["value"], first["value"]);
+}
+
+#[test]
+fn edit_and_rollback_keep_numbers_and_never_make_a_key_permanent() {
+    if skip_without_tools() {
+        return;
+    }
+    let agent = Agent::start(&[]);
+    let [_, edit] = scripts("Edit a setting safely");
+    let [roll_back] = scripts("Find out who changed it, and roll back");
+    let roll_back_to =
+        |entry: &Value| start(&agent, &format!("version={}\n{roll_back}", entry["version"])).end();
+    agent.run(&["shared", "set", "config/shop", SHOP]).done();
+    let permanent = entry(&agent);
+    agent.run(&["shared", "set", "config/shop", SHOP, "--ttl", "1h"]).done();
+    let expiring = entry(&agent);
+
+    start(&agent, edit).end().done();
+    let edited = entry(&agent);
+    assert_eq!(edited["value"].to_string(), SHOP.replace(']', r#","mallory"]"#));
+    assert!((3_000_000..=3_600_000).contains(&edited["ttl_ms"].as_u64().unwrap()), "{edited}");
+
+    assert_eq!(roll_back_to(&expiring).status, Some(1));
+    roll_back_to(&permanent).done();
+    assert_eq!(entry(&agent)["value"].to_string(), SHOP);
+}
+
+#[test]
+fn settings_file_of_the_cli_reference_keeps_numbers() {
+    if skip_without_tools() {
+        return;
+    }
+    let page = include_str!("../../../../docs/reference/CLI.md");
+    let section = page.split_once("## Run a command when a setting changes").unwrap().1;
+    let block = |start: &str| section.split_once(start).unwrap().1.split_once("```").unwrap().0;
+    let agent = Agent::start(&[]);
+    agent.run(&["shared", "set", "config/shop", SHOP]).done();
+    fs::write(agent.folder.path().join("settings.py"), block("```python\n")).unwrap();
+    let watch = block("```sh\n").replace("chown", "true").replace("systemctl", "true");
+    let _watcher = start(&agent, &format!("exec {watch}"));
+    assert_eq!(written_json(&agent, "settings.json")["config/shop"].to_string(), SHOP);
 }
 
 #[test]
@@ -48,19 +92,20 @@ fn only_the_writer_of_a_large_file_needs_a_higher_limit() {
 
 #[test]
 fn reports_show_failed_members_and_failed_reloads() {
-    if skip_without(&["jq", "-V"]) {
+    if skip_without_tools() {
         return;
     }
     let [on_change, watch, list] = scripts("See which members have applied a version");
     let operator = Agent::start(&[]);
     let [good, bad] = ["good", "bad"].map(|name| Agent::join(&operator, &["--name", name]));
     all_alive(&[&operator, &good, &bad]);
-    let _watchers = [(&good, "cat"), (&bad, "false")].map(|(agent, apply)| {
-        fs::write(agent.folder.path().join("on-change"), on_change).unwrap();
-        install(agent, "apply", apply);
-        start(agent, &format!("exec {watch}"))
-    });
-    operator.run(&["shared", "set", "config/shop", "1"]).done();
+    let _watchers =
+        [(&good, "cat > new && mv new applied"), (&bad, "false")].map(|(agent, apply)| {
+            fs::write(agent.folder.path().join("on-change"), on_change).unwrap();
+            install(agent, "apply", apply);
+            start(agent, &format!("exec {watch}"))
+        });
+    operator.run(&["shared", "set", "config/shop", SHOP]).done();
     let version = entry(&operator)["version"].as_str().unwrap().to_owned();
     let shows = |name: &str, state: &str, report: &str| {
         until(&format!("{name} is {state} with {report}"), || {
@@ -70,6 +115,7 @@ fn reports_show_failed_members_and_failed_reloads() {
         });
     };
     shows("good", "alive", &version);
+    assert_eq!(written_json(&good, "applied").to_string(), SHOP);
     shows("bad", "alive", &format!("cannot apply {version}"));
     good.crash();
     shows("good", "failed", &version);
@@ -88,6 +134,17 @@ fn shared_key_drains_a_host() {
     until("it is drained", || !is_listed());
     start(&operator, restore).end().done();
     until("it is back", is_listed);
+}
+
+fn skip_without_tools() -> bool {
+    skip_without(&["jq", "-V"]) || skip_without(&["python3", "-V"])
+}
+
+/// Waits for a file in the agent's directory, and parses it.
+fn written_json(agent: &Agent, name: &str) -> Value {
+    let file = agent.folder.path().join(name);
+    until(name, || file.exists());
+    fs::read_to_string(file).unwrap().parse().unwrap()
 }
 
 /// The shell scripts under a heading.
