@@ -437,6 +437,9 @@ int gv_shared_delete(gv_node *node, const char *key, int timeout);
  * If a condition doesn't hold, the write fails with "conflict" and changes nothing. That is exact
  * among all writes through one node, but across members it is not a lock. See
  * docs/reference/SHARING_RULES.md#conditions.
+ *
+ * An `if_version` of NULL is no condition at all. So if you have found no entry, set `if_absent`,
+ * or pass "", which matches no key.
  */
 typedef struct gv_edit {
     const char *if_version; /* write only if this is the key's `shared_version` */

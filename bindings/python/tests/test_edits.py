@@ -53,11 +53,13 @@ def check_conditions(write, read):
 
 def test_conditions(node):
     def write(row, version):
+        condition = {"if_absent": True} if row.get("if_absent") else {}
+        if version is not None:
+            condition["if_version"] = version
         try:
             if row["do"] == "shared_delete":
-                return node.shared.delete("k", if_version=version)
-            if_absent = row.get("if_absent", False)
-            written = node.shared.set("k", row["value"], if_version=version, if_absent=if_absent)
+                return node.shared.delete("k", **condition)
+            written = node.shared.set("k", row["value"], **condition)
             assert written.version == read()[1]
         except Error as error:
             assert error.text.count("nothing was written") == 1
@@ -162,6 +164,20 @@ def test_invalid_options_write_nothing(node):
     error = error_of(node.shared.set, "k", 1, note="x" * 129)
     assert error.code == "note_too_long" and error.not_run
     assert "k" not in node.shared
+
+
+def test_version_of_none_is_refused_rather_than_ignored(node):
+    shared = node.shared
+    written = shared.set("k", 1, if_version=None, if_absent=True)
+    for write in [
+        lambda: shared.set("k", 2, if_version=None),
+        lambda: shared.delete("k", if_version=None),
+        lambda: asyncio.run(shared.set_async("k", 2, if_version=None)),
+        lambda: asyncio.run(shared.delete_async("k", if_version=None)),
+    ]:
+        with pytest.raises(TypeError, match="if_absent"):
+            write()
+    assert shared.entry("k").version == written.version
 
 
 def test_timeout_of_zero_still_writes(node):

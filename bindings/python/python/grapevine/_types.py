@@ -7,8 +7,7 @@ import datetime
 import math
 from typing import Any, NamedTuple
 
-# Stands in where there is no version, as with an older agent. It matches no key, whereas None
-# would make a write unconditional.
+# Stands in where there is no version, as with an older agent. It matches no key.
 NO_VERSION = "unknown"
 
 

@@ -24,6 +24,8 @@ fn every_error_before_a_write_says_that_it_was_not_made() {
     for (code, request) in [
         ("bad_request", json!({"do": "shared_set", "key": "k"})),
         ("bad_request", json!({"do": "shared_import", "entries": [], "offset": 1})),
+        ("bad_request", json!({"do": "shared_set", "key": "k", "value": 1, "if_version": null})),
+        ("bad_request", json!({"do": "shared_delete", "key": "k", "if_version": null})),
         ("key_too_long", json!({"do": "shared_delete", "key": long, "wait": true})),
         ("note_too_long", json!({"do": "shared_set", "key": "k", "value": 1, "note": long})),
         ("conflict", json!({"do": "shared_delete", "key": "k", "if_version": ""})),
@@ -34,6 +36,9 @@ fn every_error_before_a_write_says_that_it_was_not_made() {
         assert_unwritten(code, &talk.ask(request));
     }
     assert_eq!(talk.done(json!({"do": "shared_history", "key": "k"}))["changes"], json!([]));
+    talk.done(
+        json!({"do": "shared_set", "key": "k", "value": 1, "if_version": null, "if_absent": true}),
+    );
 }
 
 #[test]

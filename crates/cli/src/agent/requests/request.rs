@@ -131,6 +131,9 @@ impl Request {
         let name: &str = kind.into();
         let call = |kind, fields| Act::parse(kind, name, fields).map(Box::new);
         let change = |fields, parse| WhenJoined::parse_with(name, fields, parse);
+        if matches!(kind, Kind::SharedSet | Kind::SharedDelete) {
+            shared::check_version_is_not_null(name, &fields)?;
+        }
         Ok(match kind {
             Kind::Set => {
                 Request::Set(with_text(name, fields, "value", |it: &mut answer::Set, text| {

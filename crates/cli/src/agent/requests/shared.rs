@@ -20,7 +20,7 @@ use crate::agent::requests::waits::Wait;
 use crate::agent::running::Agent;
 use crate::agent::state::quota::Client;
 use crate::agent::state::write_log::Lifetime;
-use crate::protocol::{Reply, ReplyError};
+use crate::protocol::{Fields, Reply, ReplyError};
 
 const BACKUP_ADVICE: &str = "make the backup on another host or, if this is the last one, pass \
     --allow-stale (on the line protocol, `\"backup\": false`)";
@@ -342,6 +342,20 @@ impl Terms {
         }
         Ok(edit)
     }
+}
+
+/// Other optional fields may be null, but a null version usually comes from a missing entry, and
+/// would leave the write without any condition.
+pub fn check_version_is_not_null(name: &str, fields: &Fields<'_>) -> Result<(), ReplyError> {
+    let is = |field: &str, json: &str| fields.get(field).is_some_and(|it| it.get() == json);
+    if is("if_version", "null") && !is("if_absent", "true") {
+        let text = format!(
+            "{name}: `if_version` must be a shared entry's version, not null; for a key that \
+             doesn't exist, use `if_absent`"
+        );
+        return Err(ReplyError::new("bad_request", text));
+    }
+    Ok(())
 }
 
 fn written(write: &SharedWrite) -> Reply {
