@@ -53,7 +53,7 @@ describe('the web page', () => {
     agent.run(['shared', 'set', 'lease', '1', '--ttl', '2s'])
     await shows('#events', /Expired: the shared key lease/)
     await click('#events a[data-history^="<img"]')
-    await shows('#history', /since .*deleted by a.*why <img.*set by a/s)
+    await shows('#history', /since .*replaced before it arrived.*deleted by a.*why <img.*set by a/s)
     await click('#history-changes button')
     await shows('#history-changes', /"mode":"<img/)
     assert.equal(await page.$('img'), null)

@@ -1,5 +1,6 @@
 //! `shared history`: who has changed a shared key, and to what.
 
+use super::scope::Scope;
 use super::{aligned, escaped, heading, print};
 use crate::args::ClientArgs;
 use crate::client::{Client, refused};
@@ -12,10 +13,15 @@ use crate::table::Cell;
 const MAX_VALUE_CHARS: usize = 1_000;
 
 const LOST: &str = "A lost change was replaced by a writer that hadn't seen it.";
+const GAPS: &str = "Earlier changes may be missing, and so is any value that was replaced before it \
+                    arrived, for example while the agent was paused or cut off.";
 
 pub fn run(key: &str, args: &ClientArgs) -> Result<(), Failure> {
     let mut client = Client::connect(args.agent.control.as_deref())?;
     let reply = client.exchange("shared_history", &[("key", key.into())])?;
+    if reply.json("changes") == Some("[]") {
+        Scope::Shared.explain_empty_history(&mut client, key);
+    }
     let failure = |error: &Object| match error.get("code").as_str() {
         Some("unknown_command") => {
             Failure::failed("the agent is too old to keep a history; upgrade it")
@@ -29,7 +35,7 @@ fn lines(reply: &Object) -> Vec<String> {
     let since = plain::time(reply.get("since_ms").as_u64().unwrap_or_default());
     let changes = Vec::from_iter(reply.objects("changes"));
     if changes.is_empty() {
-        return vec![format!("This agent has seen no change to the key since {since}.")];
+        return vec![format!("This agent has no record of exactly this key since {since}.")];
     }
     let mut rows = vec![heading(&["TIME", "MEMBER", "CHANGE", "VERSION", "NOTE", "VALUE"], &[])];
     rows.extend(changes.iter().map(row));
@@ -38,9 +44,8 @@ fn lines(reply: &Object) -> Vec<String> {
     if changes.iter().any(|change| change.get("lost") == true) {
         lines.push(LOST.to_owned());
     }
-    lines.push(format!(
-        "This is what the agent has seen since {since}; earlier changes may be missing."
-    ));
+    lines.push(format!("This is what has reached the agent since {since}."));
+    lines.push(GAPS.to_owned());
     lines
 }
 

@@ -78,6 +78,14 @@ impl Scope {
         }
     }
 
+    /// Points out a likely mistake behind an empty history, such as a prefix in place of a key.
+    pub fn explain_empty_history(self, client: &mut Client, key: &str) {
+        let advice = self.advice_on_key(client, key, "history");
+        if !advice.is_empty() {
+            note(&format!("a history is about one shared key, and there is no `{key}`{advice}"));
+        }
+    }
+
     fn advice_on_prefix(self, client: &mut Client, prefix: &str, command: &str) -> Option<String> {
         let problem = format!("no {} start with `{prefix}`", self.noun());
         let other = self.other();

@@ -169,6 +169,20 @@ fn history_names_users_and_keeps_notes_and_values_as_text() {
 }
 
 #[test]
+fn history_admits_its_gaps_and_does_not_speak_for_a_prefix() {
+    let writer = Agent::start(&[]);
+    writer.run(&["shared", "set", "flags/a", "skipped"]).done();
+    writer.run(&["shared", "set", "flags/a", "latest"]).done();
+    let reader = Agent::join(&writer, &[]);
+    let table = reader.run(&["shared", "history", "flags/a"]).done();
+    assert!(!table.contains("skipped") && table.contains("replaced before it arrived"), "{table}");
+
+    let ended = reader.run(&["shared", "history", "flags/"]);
+    assert!(ended.err.contains("`grapevine shared list flags/`"), "{ended:?}");
+    assert!(String::from_utf8_lossy(&ended.out).contains("no record of exactly this key"));
+}
+
+#[test]
 fn resumed_watch_tells_a_deletion_from_an_expiry() {
     let agent = Agent::start(&["--name", "deploy"]);
     let mut talk = agent.connect();

@@ -56,8 +56,8 @@ export async function loadHistory(key) {
     for (const change of changes) rows.unshift(await changeRow(key, change));
     const time = new Date(since).toLocaleString();
     info = rows.length
-      ? `Every change that has reached this agent since ${time}, newest first. Earlier ones may be missing.`
-      : `No change has reached this agent since ${time}.`;
+      ? `What has reached this agent since ${time}, newest first. Earlier changes may be missing, and so is any value that was replaced before it arrived.`
+      : `This agent has no record of exactly this key since ${time}.`;
   } catch (error) {
     if (!(error instanceof Refusal && error.status === 503)) throw error;
     info = `Cannot show the history: ${error.message}`;
