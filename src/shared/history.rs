@@ -21,12 +21,14 @@ use crate::value::{Key, Value};
 const LASTING_BYTES: usize = 32 << 20;
 /// Keys with a TTL have memory of their own, so that they can't crowd the others out.
 const FLEETING_BYTES: usize = 1 << 20;
+/// This node's lost writes have memory of their own too, so that only other losses displace them.
+const LOST_BYTES: usize = 8 << 20;
 /// No key takes more than this many changes, or more than an eighth of the memory.
 const CHANGES_PER_KEY: usize = 100;
 /// An estimate of what a change takes besides its key and record.
 const OVERHEAD_BYTES: usize = 300;
 
-/// The changes to one shared key.
+/// The changes to one shared key, or the writes that this node has lost.
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct KeyHistory {
@@ -41,6 +43,8 @@ pub struct KeyHistory {
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct PastChange {
+    /// The key.
+    pub key: Key,
     /// What has happened.
     pub change: PastKind,
     /// The value that was set.
@@ -85,8 +89,12 @@ impl SharedKeys {
     pub fn keep_history(&self) -> Result<(), Error> {
         self.node.add_layer(|maps| {
             let now = maps.wall_micros();
-            let lasting = Pool::new(LASTING_BYTES, now);
-            Ok(History { lasting, fleeting: Pool::new(FLEETING_BYTES, now), count: 0 })
+            Ok(History {
+                lasting: Pool::new(LASTING_BYTES, now),
+                fleeting: Pool::new(FLEETING_BYTES, now),
+                lost: Pool::new(LOST_BYTES, now),
+                count: 0,
+            })
         })
     }
 
@@ -99,9 +107,17 @@ impl SharedKeys {
         })?;
         let change = |index: usize| {
             let (kind, record) = &rows[index];
-            PastChange::new(*kind, record, rows.get(index + 1).map(|(_, next)| next))
+            let lost = rows.get(index + 1).is_some_and(|(_, next)| is_lost(record, next));
+            PastChange { lost, ..PastChange::new(key.into(), *kind, record) }
         };
         Some(KeyHistory { since: time_of(since), changes: (0..rows.len()).map(change).collect() })
+    }
+
+    /// Returns this node's writes under a prefix that have provably lost, or `None` without
+    /// [`SharedKeys::keep_history`]. Not public API.
+    #[doc(hidden)]
+    pub fn lost_writes(&self, prefix: &str) -> Option<KeyHistory> {
+        self.node.with_core(|core, _| core.layer::<History>().map(|it| it.lost_under(prefix)))
     }
 }
 
@@ -118,8 +134,9 @@ impl PastKind {
 }
 
 impl PastChange {
-    fn new(change: PastKind, record: &SharedRecord, next: Option<&SharedRecord>) -> PastChange {
+    fn new(key: Key, change: PastKind, record: &SharedRecord) -> PastChange {
         PastChange {
+            key,
             change,
             value: record.content().map(Value::from_msgpack),
             has_ttl: has_ttl(record),
@@ -127,7 +144,7 @@ impl PastChange {
             written: time_of(record.stamp().written()),
             version: version_of(record),
             note: note_of(record),
-            lost: next.is_some_and(|next| is_lost(record, next)),
+            lost: false,
         }
     }
 }
@@ -137,7 +154,8 @@ impl PastChange {
 struct History {
     lasting: Pool,
     fleeting: Pool,
-    /// Numbers the changes across both pools.
+    lost: Pool,
+    /// Numbers the changes across all pools.
     count: u64,
 }
 
@@ -178,6 +196,26 @@ impl History {
         pool.push(key, row);
     }
 
+    fn record_loss(&mut self, key: &Key, loser: &SharedRecord, now: u64) {
+        self.count += 1;
+        let kind = PastKind::of(None, loser);
+        self.lost.push(key, Row { number: self.count, recorded: now, kind, record: loser.clone() });
+    }
+
+    fn lost_under(&self, prefix: &str) -> KeyHistory {
+        let mut since = self.lost.complete_since;
+        let mut changes = Vec::new();
+        for (key, kept) in self.lost.keys.iter().filter(|(key, _)| key.starts_with(prefix)) {
+            since = since.max(kept.complete_since);
+            for row in &kept.rows {
+                let change = PastChange::new(key.clone(), row.kind, &row.record);
+                changes.push(PastChange { lost: true, ..change });
+            }
+        }
+        changes.sort_by_key(|change| change.written);
+        KeyHistory { since: time_of(since), changes }
+    }
+
     fn latest(&self, key: &str) -> Option<&Row> {
         let rows = [&self.lasting, &self.fleeting].map(|pool| pool.keys.get(key)?.rows.back());
         rows.into_iter().flatten().max_by_key(|row| row.number)
@@ -211,6 +249,13 @@ impl Layer for History {
     fn update(&mut self, maps: &mut Maps<'_>, news: &News) {
         for stored in &news.shared {
             self.record(stored, maps.wall_micros());
+            let members = maps.members();
+            if let Some(loser) = &stored.replaced
+                && members.name(members.me()) == loser.stamp().writer
+                && is_lost(loser, &stored.record)
+            {
+                self.record_loss(&stored.key, loser, maps.wall_micros());
+            }
         }
     }
 

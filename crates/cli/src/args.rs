@@ -619,6 +619,17 @@ pub enum SharedCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
+    /// List this member's writes that were replaced by a writer that hadn't seen them.
+    ///
+    /// Each agent only knows its own losses, so after a partition, ask every agent that was used
+    /// for writing.
+    Lost {
+        /// List only the writes to keys that start with this prefix.
+        #[arg(value_parser = prefix)]
+        prefix: Option<String>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
     /// Print a backup of the shared keys, which `shared import` can restore.
     ///
     /// This fails if the agent knows of peers and can reach none, because its copy may be stale.

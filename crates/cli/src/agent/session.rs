@@ -360,6 +360,7 @@ impl Session {
             Request::SharedGet(get) => self.in_order(id, Task::get(get))?,
             Request::SharedList(list) => self.in_order(id, Task::list(list))?,
             Request::SharedHistory(get) => self.in_order(id, Task::history(get))?,
+            Request::SharedLost(list) => self.in_order(id, Task::lost(list))?,
             Request::SharedCopy(request) => self.keep_copy(&request)?,
             Request::SharedWatch(watch) => {
                 Outcome::Stream(watch.open(agent, take(&mut self.known))?)

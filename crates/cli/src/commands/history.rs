@@ -1,4 +1,4 @@
-//! `shared history`: who has changed a shared key, and to what.
+//! `shared history` and `shared lost`: who has changed a shared key, and which writes were lost.
 
 use super::scope::Scope;
 use super::{aligned, escaped, heading, print};
@@ -13,6 +13,7 @@ use crate::table::Cell;
 const MAX_VALUE_CHARS: usize = 1_000;
 
 const LOST: &str = "A lost change was replaced by a writer that hadn't seen it.";
+const UNNOTICED: &str = "It can't notice every loss, and other members keep their own lists.";
 const GAPS: &str = "Earlier changes may be missing, and so is any value that was replaced before it \
                     arrived, for example while the agent was paused or cut off.";
 
@@ -22,13 +23,22 @@ pub fn run(key: &str, args: &ClientArgs) -> Result<(), Failure> {
     if reply.json("changes") == Some("[]") {
         Scope::Shared.explain_empty_history(&mut client, key);
     }
-    let failure = |error: &Object| match error.get("code").as_str() {
+    print(args, reply, failure, lines)
+}
+
+pub fn lost(prefix: &str, args: &ClientArgs) -> Result<(), Failure> {
+    let mut client = Client::connect(args.agent.control.as_deref())?;
+    let reply = client.exchange("shared_lost", &[("prefix", prefix.into())])?;
+    print(args, reply, failure, lost_lines)
+}
+
+fn failure(error: &Object) -> Failure {
+    match error.get("code").as_str() {
         Some("unknown_command") => {
-            Failure::failed("the agent is too old to keep a history; upgrade it")
+            Failure::failed("the agent is too old for this command; upgrade it")
         }
         _ => refused(error),
-    };
-    print(args, reply, failure, lines)
+    }
 }
 
 fn lines(reply: &Object) -> Vec<String> {
@@ -38,7 +48,7 @@ fn lines(reply: &Object) -> Vec<String> {
         return vec![format!("This agent has no record of exactly this key since {since}.")];
     }
     let mut rows = vec![heading(&["TIME", "MEMBER", "CHANGE", "VERSION", "NOTE", "VALUE"], &[])];
-    rows.extend(changes.iter().map(row));
+    rows.extend(changes.iter().map(|change| row(change, "writer")));
     let mut lines = aligned(&rows);
     lines.push(String::new());
     if changes.iter().any(|change| change.get("lost") == true) {
@@ -49,7 +59,23 @@ fn lines(reply: &Object) -> Vec<String> {
     lines
 }
 
-fn row(change: &Object) -> Vec<Cell> {
+fn lost_lines(reply: &Object) -> Vec<String> {
+    let since = plain::time(reply.get("since_ms").as_u64().unwrap_or_default());
+    let mut rows = vec![heading(&["TIME", "KEY", "CHANGE", "VERSION", "NOTE", "VALUE"], &[])];
+    rows.extend(reply.objects("changes").map(|change| row(&change, "key")));
+    if rows.len() == 1 {
+        let summary = format!("This member has noticed no such loss since {since}.");
+        return vec![summary, UNNOTICED.to_owned()];
+    }
+    let mut lines = aligned(&rows);
+    lines.push(String::new());
+    lines.push(format!("This member has noticed these losses since {since}."));
+    lines.push(UNNOTICED.to_owned());
+    lines
+}
+
+/// `subject` is the field for the second column.
+fn row(change: &Object, subject: &str) -> Vec<Cell> {
     let text = |field: &str| change.text(field).as_deref().map_or("-".to_owned(), escaped);
     let mut kind = text("change");
     // The other fields would blame the writer of the last value.
@@ -64,7 +90,7 @@ fn row(change: &Object) -> Vec<Cell> {
     }
     let time = plain::time(change.get("written_ms").as_u64().unwrap_or_default());
     let value = change.json("value").map(value_text).unwrap_or_default();
-    [time, text("writer"), kind, text("version"), text("note"), value].map(Cell::left).to_vec()
+    [time, text(subject), kind, text("version"), text("note"), value].map(Cell::left).to_vec()
 }
 
 /// Strings keep their quotes, so that `shared set` would read the same value.

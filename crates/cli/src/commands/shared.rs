@@ -44,6 +44,9 @@ pub fn run(command: SharedCommand) -> Result<(), Failure> {
         SharedCommand::Get { key, args } => values::get(&args, Scope::Shared, &key, None),
         SharedCommand::Delete { key, if_version, args } => delete(key, if_version, &args),
         SharedCommand::History { key, client } => history::run(&key, &client),
+        SharedCommand::Lost { prefix, client } => {
+            history::lost(&prefix.unwrap_or_default(), &client)
+        }
         SharedCommand::Import { file, args } => import(&file, &args),
         SharedCommand::Export { prefix, allow_stale, agent } => {
             export(&prefix.unwrap_or_default(), allow_stale, &agent)

@@ -5,10 +5,12 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use grapevine_cluster::support::{Item, Items, PastChange, read_items};
+use grapevine_cluster::support::{Item, Items, KeyHistory, PastChange, read_items};
 use grapevine_cluster::{SharedEntry, Value};
 use grapevine_embed::{unix_milliseconds, value_from_json, whole_milliseconds};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use super::Reply;
 
 /// An entry in the reply to `shared_export`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -35,7 +37,7 @@ pub struct ImportedEntry {
     pub continued: bool,
 }
 
-/// A change in the reply to `shared_history`.
+/// A change in the reply to `shared_history` or `shared_lost`.
 #[derive(Debug, Serialize)]
 pub struct PastLine {
     #[serde(flatten)]
@@ -58,6 +60,15 @@ impl From<SharedEntry> for ExportedEntry {
             writer: entry.writer.to_string(),
             written_ms: unix_milliseconds(entry.written),
             version: Some(entry.version),
+        }
+    }
+}
+
+impl From<KeyHistory> for Reply {
+    fn from(history: KeyHistory) -> Reply {
+        Reply::History {
+            since_ms: unix_milliseconds(history.since),
+            changes: history.changes.into_iter().map(Into::into).collect(),
         }
     }
 }

@@ -183,6 +183,49 @@ fn history_admits_its_gaps_and_does_not_speak_for_a_prefix() {
 }
 
 #[test]
+fn lost_writes_are_all_listed_and_outlast_ordinary_changes() {
+    let loser = Agent::start(&[]);
+    let winner = Agent::start(&[]);
+    let keys = Vec::from_iter((0..30).map(|n| format!("flags/{n}")));
+    set_all(&loser, &keys, "mine");
+    set_all(&winner, &keys, "theirs");
+    let mut talk = loser.connect();
+    talk.done(json!({"do": "join", "seeds": [winner.peer]}));
+    until("all have lost", || lost(&loser, "").len() == 30);
+    set_all(&loser, &vec![keys[0].clone(); 150], "later");
+    assert!(!loser.run(&["shared", "history", "flags/0"]).done().contains("mine"));
+
+    for (change, key) in lost(&loser, "flags/").iter().zip(&keys) {
+        assert!(has(change, &json!({"key": key, "value": "mine", "lost": true})), "{change}");
+    }
+    let table = loser.run(&["shared", "lost", "flags/2"]).done();
+    assert_eq!(table.matches(r#""mine""#).count(), 11, "{table}");
+    assert!(table.contains("flags/29"), "{table}");
+    assert!(winner.run(&["shared", "lost"]).done().contains("no such loss"));
+}
+
+#[test]
+fn list_of_lost_writes_is_bounded_and_says_how_far_back_it_reaches() {
+    let loser = Agent::start(&["--limits-value-bytes", "1000000"]);
+    let mut talk = loser.connect();
+    let since = talk.done(json!({"do": "shared_lost"}))["since_ms"].as_u64();
+    // The table only has room for a few such values, so each round needs another winner.
+    let large = "x".repeat(900_000);
+    for round in 0..4 {
+        let keys = Vec::from_iter((0..3).map(|n| format!("{round}/{n}")));
+        let rival = Agent::start(&[]);
+        set_all(&loser, &keys, &large);
+        set_all(&rival, &keys, "theirs");
+        talk.done(json!({"do": "join", "seeds": [rival.peer]}));
+        until("they have lost", || lost(&loser, &format!("{round}/")).len() == 3);
+        rival.terminate();
+    }
+    let reply = talk.done(json!({"do": "shared_lost"}));
+    assert_eq!(reply["changes"].as_array().unwrap().len(), 9);
+    assert!(reply["since_ms"].as_u64() > since);
+}
+
+#[test]
 fn resumed_watch_tells_a_deletion_from_an_expiry() {
     let agent = Agent::start(&["--name", "deploy"]);
     let mut talk = agent.connect();
@@ -215,6 +258,18 @@ fn keys_with_a_ttl_do_not_push_settings_out_of_the_log() {
         talk.done(json!({"do": "shared_delete", "key": format!("flag/{n}")}));
     }
     assert_eq!(agent.terminate().err.matches("\"flag/").count(), 20);
+}
+
+fn set_all(agent: &Agent, keys: &[String], value: &str) {
+    let mut talk = agent.connect();
+    for key in keys {
+        talk.done(json!({"do": "shared_set", "key": key, "value": value}));
+    }
+}
+
+fn lost(agent: &Agent, prefix: &str) -> Vec<Value> {
+    let reply = agent.connect().done(json!({"do": "shared_lost", "prefix": prefix}));
+    reply["changes"].as_array().unwrap().clone()
 }
 
 fn assert_unwritten(code: &str, reply: &Value) {

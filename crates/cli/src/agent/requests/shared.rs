@@ -55,6 +55,7 @@ enum Operation {
     Import { import: Import, terms: Terms },
     Get { key: String },
     History { key: String },
+    Lost { prefix: String },
     List { prefix: String },
     Export { prefix: String, is_backup: bool },
     Publish { topic: Topic, value: Value },
@@ -170,6 +171,11 @@ impl Task {
         Task { is_partial: get.partial, ..Task::new(operation, get.timeout_ms) }
     }
 
+    pub fn lost(list: WhenJoined<List>) -> Task {
+        let operation = Operation::Lost { prefix: list.request.prefix.unwrap_or_default() };
+        Task { is_partial: list.partial, ..Task::new(operation, list.timeout_ms) }
+    }
+
     pub fn get(get: WhenJoined<Get>) -> Task {
         let operation = Operation::Get { key: get.request.key };
         Task { is_partial: get.partial, ..Task::new(operation, get.timeout_ms) }
@@ -203,7 +209,9 @@ impl Task {
             }
             Operation::Delete { key, terms } => key.len() + terms.bytes(),
             Operation::Get { key } | Operation::History { key } => key.len(),
-            Operation::List { prefix } | Operation::Export { prefix, .. } => prefix.len(),
+            Operation::List { prefix }
+            | Operation::Lost { prefix }
+            | Operation::Export { prefix, .. } => prefix.len(),
             Operation::Import { import, terms } => import.bytes() + terms.bytes(),
             Operation::Publish { value, .. } => value.as_msgpack().len(),
         }
@@ -415,6 +423,7 @@ impl Operation {
         match self {
             Operation::Get { .. }
             | Operation::History { .. }
+            | Operation::Lost { .. }
             | Operation::List { .. }
             | Operation::Export { .. } => self.answer(agent),
             _ => Err(not_joined.into()),
@@ -459,11 +468,10 @@ impl Operation {
                 Progress::Done(Reply::SharedEntry(shared.entry(&key).ok_or_else(missing)?))
             }
             Operation::History { key } => {
-                let history = shared.history(&key).ok_or(Error::Stopped)?;
-                Progress::Done(Reply::History {
-                    since_ms: unix_milliseconds(history.since),
-                    changes: history.changes.into_iter().map(Into::into).collect(),
-                })
+                Progress::Done(shared.history(&key).ok_or(Error::Stopped)?.into())
+            }
+            Operation::Lost { prefix } => {
+                Progress::Done(shared.lost_writes(&prefix).ok_or(Error::Stopped)?.into())
             }
             Operation::Export { prefix, is_backup } => {
                 let entries = shared.list(&prefix).into_iter().map(Into::into).collect();
