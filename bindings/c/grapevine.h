@@ -438,6 +438,9 @@ int gv_shared_delete(gv_node *node, const char *key, int timeout);
  * among all writes through one node, but across members it is not a lock. See
  * docs/reference/SHARING_RULES.md#conditions.
  *
+ * If a write with a condition loses to another member's while it waits for a copy, it fails with
+ * "overwritten". It was made, so read the key again before you repeat it.
+ *
  * An `if_version` of NULL is no condition at all. So if you have found no entry, set `if_absent`,
  * or pass "", which matches no key.
  */

@@ -16,7 +16,7 @@ const { Json, jsonOf } = require('./values')
 
 const WRITE_OPTIONS = ['ifVersion', 'note', 'wait', 'timeout', 'signal']
 // The errors of a write that was made, but not confirmed. The agent's messages say so.
-const UNCONFIRMED = ['not_replicated', 'not_saved']
+const UNCONFIRMED = ['not_replicated', 'not_saved', 'overwritten']
 
 class SharedKeys {
   #node

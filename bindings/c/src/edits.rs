@@ -169,6 +169,7 @@ fn not_written(problem: Problem) -> Problem {
 
 fn written(problem: Problem) -> Problem {
     let problem = problem.with_not_run(false);
-    let says_so = problem.is("not_replicated") || problem.is("not_saved");
+    let says_so =
+        ["not_replicated", "not_saved", "overwritten"].iter().any(|code| problem.is(code));
     if says_so { problem } else { problem.with_outcome("the write was made") }
 }

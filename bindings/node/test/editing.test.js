@@ -104,10 +104,20 @@ test('an error says whether the write was made', async (t) => {
   await assert.rejects(shared.set('k', { code: 'timed_out', not_run: true }), NOT_MADE)
   await assert.rejects(shared.set('k', 1, { signal: AbortSignal.abort() }), NOT_MADE)
   await assert.rejects(shared.set('k', { code: 'stopped' }), UNKNOWN)
-  for (const code of ['not_replicated', 'not_saved']) {
+  for (const code of ['not_replicated', 'not_saved', 'overwritten']) {
     const error = { code, message: 'the write was made' }
     await assert.rejects(shared.set('k', error), { ...error, notRun: false })
   }
+})
+
+test('a seed that has started alone refuses ifAbsent without waiting', async (t) => {
+  const { peer, stop } = await startAgent(t)
+  await stop()
+  const { control } = await startAgent(t, { args: [`--bind=${peer}`, `--seed=${peer}`, '--seed=127.0.0.1:1'] })
+  const { shared } = await attach(t, { control })
+  const refusal = { code: 'not_joined', notRun: true, message: /started alone/ }
+  await assert.rejects(shared.set('k', 1, { ifAbsent: true, timeout: Infinity }), refusal)
+  await shared.set('k', 1)
 })
 
 test('an older agent gets no deadline, and no write that has a condition or a note', async (t) => {

@@ -49,6 +49,12 @@ test('an edit keeps the rest of the entry, and is safe to repeat', async (t) => 
   assert(ttl_ms > 3_000_000)
 })
 
+test('an edit waits for confirmation, and stops if it was overwritten', async (t) => {
+  const set = t.mock.fn(() => Promise.reject({ code: 'overwritten' }))
+  await assert.rejects(editingRecipe()({ shared: { entry() {}, set } }, 'ana'), { code: 'overwritten' })
+  assert.deepEqual(set.mock.calls.map((call) => call.arguments[2].wait), [true])
+})
+
 test('editors that share an agent lose no edit', async (t) => {
   const allow = editingRecipe()
   const { control } = await startAgent(t)

@@ -106,6 +106,73 @@ def test_conditions_in_c():
     c.gv_close(node)
 
 
+def lose(write, has_key, join):
+    """Lets a rival beat a write that is waiting for a copy, and returns the write's error.
+
+    The rival may confirm the write before its own arrives, so this can take several keys.
+    """
+    for key in map(str, range(20)):
+        with ThreadPoolExecutor() as pool:
+            writing = pool.submit(write, key)
+            until(partial(has_key, key))
+            rival = Node()
+            rival.shared[key] = "theirs"
+            join(rival.addr)
+            error = writing.result(LONG)
+            rival.stop()
+        if error:
+            return error
+    pytest.fail("every write was confirmed")
+
+
+def test_write_that_loses_while_it_waits_is_overwritten(node, other):
+    def write(key):
+        try:
+            node.shared.set(key, 1, if_absent=True, wait=True, timeout=LONG)
+        except Error as error:
+            return error
+
+    other.stop()
+    error = lose(write, lambda key: key in node.shared, node.join)
+    assert error.code == "overwritten" and not error.not_run
+    assert error.text.endswith("only if it is missing")
+
+
+@pytest.mark.skipif("LD_LIBRARY_PATH" not in os.environ, reason="needs the C library")
+def test_write_that_loses_while_it_waits_is_overwritten_in_c(other):
+    c = ctypes.CDLL("libgrapevine.so.0")
+    c.gv_start.restype = c.gv_shared_get.restype = ctypes.c_void_p
+    c.gv_error_code.restype = c.gv_error.restype = ctypes.c_char_p
+    node = ctypes.c_void_p(c.gv_start(None))
+
+    def join(address):
+        seeds = (ctypes.c_char_p * 2)(address.encode(), None)
+        assert c.gv_join(node, seeds, LONG * 1000) >= 0
+
+    def write(key):
+        edit = ctypes.byref(Edit(if_absent=True))
+        if c.gv_shared_set_with(node, key.encode(), b"mine", edit, LONG * 1000):
+            return c.gv_error_code(), c.gv_error_not_run(), c.gv_error()
+
+    join(other.addr)
+    other.stop()
+    code, not_run, text = lose(write, lambda key: c.gv_shared_get(node, key.encode()), join)
+    assert (code, not_run) == (b"overwritten", 0) and text.endswith(b"only if it is missing")
+    c.gv_close(node)
+
+
+def test_seed_that_has_started_alone_refuses_if_absent_without_waiting(agent):
+    agent.crash()
+    agent.seed = free_address()
+    agent.start("--seed", agent.bind)
+    bind = free_address()
+    with Node(bind=bind, seed=[bind, agent.seed]) as own, attach(agent.control, LONG) as attached:
+        for node in own, attached:
+            error = error_of(node.shared.set, "k", 1, if_absent=True, timeout=None)
+            assert error.code == "not_joined" and error.not_run and "started alone" in error.text
+            node.shared["k"] = 1
+
+
 def test_guide_loses_no_edit(node):
     names = {"grapevine": grapevine}
     exec(example("python", "python"), names)

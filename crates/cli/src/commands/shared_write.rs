@@ -25,7 +25,7 @@ const REPLY_TIME: Duration = Duration::from_secs(1);
 const MAX_NAME_BYTES: usize = 32;
 
 /// These errors mean that the write was made.
-const UNCONFIRMED: [&str; 2] = ["not_replicated", "not_saved"];
+const UNCONFIRMED: [&str; 3] = ["not_replicated", "not_saved", "overwritten"];
 /// These mean that it wasn't, even from an agent that doesn't add `not_run`.
 const REFUSALS: [&str; 6] =
     ["not_joined", "key_too_long", "value_too_large", "map_full", "encode", "bad_request"];

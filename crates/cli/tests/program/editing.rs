@@ -66,6 +66,52 @@ fn write_without_a_copy_says_that_it_was_made() {
 }
 
 #[test]
+fn write_that_loses_while_it_waits_does_not_invite_a_retry() {
+    // The rival may confirm the write before its own arrives, which is why this can take another try.
+    until("the loser is told", || {
+        let loser = Agent::start(&[]);
+        let peer = Agent::join(&loser, &[]);
+        all_alive(&[&loser, &peer]);
+        peer.crash();
+        let set = ["shared", "set", "k", "mine", "--if-absent", "--timeout", "1m", "--json"];
+        let command = loser.start_command(&set);
+        let mut talk = loser.connect();
+        until("it is made", || talk.ask(json!({"do": "shared_get", "key": "k"}))["ok"] == true);
+        let rival = Agent::start(&["--name", "rival"]);
+        rival.run(&["shared", "set", "k", "theirs"]).done();
+        talk.done(json!({"do": "join", "seeds": [rival.peer]}));
+        let ended = command.end();
+        if ended.status == Some(0) {
+            return false;
+        }
+        let reply = reply_of(&ended);
+        let message = refusal("overwritten", &reply);
+        assert!(message.starts_with(r#"the shared key "k" was written, but rival"#), "{message}");
+        assert_eq!((ended.status, reply["error"].get("not_run")), (Some(1), None));
+        true
+    });
+}
+
+#[test]
+fn refused_creation_advises_no_retry() {
+    let agent = Agent::start(&[]);
+    let create = ["shared", "set", "k", "1", "--if-absent"];
+    agent.run(&create).done();
+    let ended = agent.run(&create);
+    assert!(ended.status == Some(3) && !ended.err.contains("retry"), "{ended:?}");
+}
+
+#[test]
+fn seed_that_has_started_alone_refuses_a_creation_without_waiting() {
+    let bind = free_address();
+    let seed = Agent::start(&["--bind", &bind, "--seed", &bind, "--seed", &free_address()]);
+    seed.run(&["shared", "set", "other", "1", "--timeout", "1m"]).done();
+    let ended = seed.run(&["shared", "set", "k", "1", "--if-absent", "--timeout", "1h", "--json"]);
+    assert_unwritten("not_joined", &reply_of(&ended));
+    assert!(ended.status == Some(1) && ended.err.contains("started alone"), "{ended:?}");
+}
+
+#[test]
 fn write_that_the_agent_has_no_memory_to_confirm_says_that_it_was_made() {
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
