@@ -191,3 +191,17 @@ tests:
       - {series: 'grapevine_members{state="alive", instance="new"}', values: "_x4 2x16"}
     promql_expr_test:
       - {expr: "count_over_time(ALERTS{alertstate='firing'}[20m])", eval_time: 20m, exp_samples: []}
+  - interval: 1m
+    input_series:
+      - {series: 'grapevine_shared_keys_withheld{instance="a"}', values: "0 2 2 0"}
+      - {series: 'grapevine_shared_keys_withheld{instance="b"}', values: "0x3"}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: GrapevineSharedKeysWithheld
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations:
+              summary: a is withholding 2 shared key(s)
+              description: "It has missed deletions that the cluster has forgotten, and is not ready until you decide. On that host, list the keys with `grapevine shared withheld`, then add `keep KEY` or `drop KEY`. Without an agent there, set or delete each key that its log names on another member."
+      - eval_time: 3m
+        alertname: GrapevineSharedKeysWithheld

@@ -85,6 +85,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot save to its data directory"
           description: "Its disk is full, read-only or hanging. Check its log."
+      - alert: GrapevineSharedKeysWithheld
+        # Only an operator ends this, so there is no reason to wait.
+        expr: grapevine_shared_keys_withheld > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is withholding {{ $value }} shared key(s)"
+          description: "It has missed deletions that the cluster has forgotten, and is not ready until you decide. On that host, list the keys with `grapevine shared withheld`, then add `keep KEY` or `drop KEY`. Without an agent there, set or delete each key that its log names on another member."
       - alert: GrapevineMembersDisagree
         # Compare over at least two scrapes, because membership can change between one member's
         # scrape and the next member's. The `and` leaves out members that have gone since. The

@@ -667,6 +667,41 @@ pub enum SharedCommand {
     /// If the agent restarts, the command waits for it, and reports what has changed in the
     /// meantime. With --exec, it runs a command instead of printing.
     Watch(WatchArgs),
+    /// List, keep or drop the saved keys that stop this agent from becoming ready.
+    ///
+    /// After a long absence, an agent withholds the keys in its data directory that the cluster
+    /// lacks, because they may have been deleted too long ago to remember.
+    Withheld(WithheldArgs),
+}
+
+#[derive(Debug, Group)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct WithheldArgs {
+    #[command(subcommand)]
+    pub decision: Option<WithheldCommand>,
+    #[command(flatten)]
+    pub client: ClientArgs,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum WithheldCommand {
+    /// Give withheld keys to the whole cluster, even if someone had deleted them.
+    Keep(DecisionArgs),
+    /// Discard withheld keys for good. To save them first, run `shared withheld --json > FILE`.
+    Drop(DecisionArgs),
+}
+
+/// The withheld keys that a decision is about.
+#[derive(Debug, Group)]
+pub struct DecisionArgs {
+    /// The keys, as `shared withheld` lists them.
+    #[arg(value_name = "KEY", required_unless_present = "all", value_parser = key)]
+    pub keys: Vec<String>,
+    /// Decide about every withheld key.
+    #[arg(long, conflicts_with = "keys")]
+    pub all: bool,
+    #[command(flatten)]
+    pub client: ClientArgs,
 }
 
 /// Refuses a glob. A `*` elsewhere may be part of a key, as in `dns/*.example.org`.

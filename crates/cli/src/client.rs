@@ -233,6 +233,14 @@ pub fn refused(error: &Object) -> Failure {
     if is_temporary { Failure::Failed(message) } else { Failure::Refused(message) }
 }
 
+/// Like [`refused`], for a request that an older agent doesn't know.
+pub fn refused_or_too_old(error: &Object) -> Failure {
+    if error.get("code") == "unknown_command" {
+        return Failure::failed("the agent is too old for this command; upgrade it");
+    }
+    refused(error)
+}
+
 /// Gives the outcome of a call the form of other output, because the agent passes it on as it is.
 fn with_compact_outcome(mut line: Object) -> Result<Object, Failure> {
     if line.json("result").is_some_and(json::is_rounded) {

@@ -28,6 +28,7 @@ use crate::agent::requests::requester::Interest;
 use crate::agent::requests::shared::{Attempt, Started, Task};
 use crate::agent::requests::streams::{Stream, Subscribe};
 use crate::agent::requests::waits::{Outcome, Wait};
+use crate::agent::requests::withheld;
 use crate::agent::running::{Agent, End};
 use crate::agent::state::quota::{Client, SMALL_BYTES, Share};
 use crate::agent::state::resume::{Known, KnownView, Resume};
@@ -367,6 +368,9 @@ impl Session {
             }
             Request::SharedExport(export) => self.in_order(id, Task::export(export))?,
             Request::SharedImport(part) => self.import(id, part)?,
+            Request::SharedWithheld => Outcome::Reply(withheld::list(agent)),
+            Request::SharedWithheldKeep(decision) => Outcome::Reply(decision.keep(agent)?),
+            Request::SharedWithheldDrop(decision) => Outcome::Reply(decision.discard(agent)?),
             Request::Publish(publish) => self.in_order(id, Task::publish(agent, publish)?)?,
             Request::Subscribe(subscribe) => self.subscribe(id, &subscribe)?,
             Request::Forget(query) => query.answer(agent)?,

@@ -13,6 +13,7 @@ mod shared;
 mod shared_write;
 mod streams;
 mod values;
+mod withheld;
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, IsTerminal, Write};

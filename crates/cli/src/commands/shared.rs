@@ -15,6 +15,7 @@ use super::shared_write::{self, Condition, Writer, error_reply, failure_of};
 use super::values::Refusal;
 use super::{
     PART_BYTES, aligned, backup, escaped, history, note, nothing, print, table_text, values, watch,
+    withheld,
 };
 use crate::args::{ClientArgs, ControlArgs, SharedCommand, SharedWriteArgs, ValueArgs};
 use crate::client::{Client, Field, field_of, refused};
@@ -53,6 +54,7 @@ pub fn run(command: SharedCommand) -> Result<(), Failure> {
         }
         SharedCommand::List { prefix, client } => list(&prefix.unwrap_or_default(), &client),
         SharedCommand::Watch(args) => watch(SharedView::default(), &args),
+        SharedCommand::Withheld(args) => withheld::run(&args),
     }
 }
 
@@ -226,6 +228,11 @@ fn list(prefix: &str, args: &ClientArgs) -> Result<(), Failure> {
     if entries.is_empty() {
         Scope::Shared.explain_empty_list(&mut client, prefix);
     }
+    print_entries(entries, args)
+}
+
+/// Prints entries as a table or, with `--json`, as a backup.
+pub fn print_entries(entries: Vec<ExportedEntry>, args: &ClientArgs) -> Result<(), Failure> {
     let mut out = BufWriter::new(io::stdout().lock());
     if args.json {
         return Ok(backup::write(entries, unix_milliseconds(SystemTime::now()), out)?);

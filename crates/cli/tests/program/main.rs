@@ -48,3 +48,4 @@ mod topics;
 mod trust;
 mod typed_text;
 mod values;
+mod withheld;

@@ -6,6 +6,7 @@
 pub mod requester;
 pub mod streams;
 pub mod waits;
+pub mod withheld;
 pub mod joining;
 pub mod order;
 pub mod answer;

@@ -13,7 +13,7 @@ use crate::agent::requests::copy::SharedCopy;
 use crate::agent::requests::import::Import;
 use crate::agent::requests::joining::WhenJoined;
 use crate::agent::requests::keyring;
-use crate::agent::requests::{answer, offers, shared, size, streams};
+use crate::agent::requests::{answer, offers, shared, size, streams, withheld};
 use crate::agent::state::key_file::Change;
 use crate::agent::state::{own_keys, resume};
 use crate::lines::Line;
@@ -72,6 +72,9 @@ pub enum Request {
     SharedCopy(SharedCopy),
     SharedExport(shared::Export),
     SharedImport(Import),
+    SharedWithheld,
+    SharedWithheldKeep(withheld::Decision),
+    SharedWithheldDrop(withheld::Decision),
     Publish(shared::Publish),
     Subscribe(streams::Subscribe),
     Forget(WhenJoined<answer::Forget>),
@@ -194,6 +197,11 @@ impl Request {
             Kind::SharedWatch => Request::SharedWatch(fields_of(name, fields)?),
             Kind::SharedExport => Request::SharedExport(fields_of(name, fields)?),
             Kind::SharedImport => Request::SharedImport(fields_of(name, fields)?),
+            Kind::SharedWithheld => {
+                fields_of(name, fields).map(|NoFields {}| Request::SharedWithheld)?
+            }
+            Kind::SharedWithheldKeep => Request::SharedWithheldKeep(fields_of(name, fields)?),
+            Kind::SharedWithheldDrop => Request::SharedWithheldDrop(fields_of(name, fields)?),
             Kind::Publish => Request::Publish(with_text(
                 name,
                 fields,
