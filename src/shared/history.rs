@@ -360,6 +360,6 @@ fn is_same_change(earlier: &SharedRecord, later: &SharedRecord) -> bool {
     let is_renewal = has_ttl(earlier)
         && has_ttl(later)
         && earlier.stamp().writer == later.stamp().writer
-        && earlier.remarks() == later.remarks();
+        && earlier.remarks().note == later.remarks().note;
     (is_renewal || earlier.is_same_write(later)) && earlier.content() == later.content()
 }

@@ -242,6 +242,16 @@ fn history_is_bounded_and_is_not_crowded_out() {
 }
 
 #[test]
+fn renewal_with_a_condition_is_no_change() {
+    let sim = &checked_sim(1);
+    let members = cluster_with_history(sim, 1);
+    let shared = &members[0].shared;
+    let first = shared.edit("lease").if_absent().set_with(1, ttl(60)).unwrap();
+    shared.edit("lease").if_version(first.version().unwrap()).set_with(1, ttl(60)).unwrap();
+    assert_eq!(history(&members[0], "lease"), ["Set 1"]);
+}
+
+#[test]
 fn renewal_does_not_hide_who_set_a_key() {
     let sim = &checked_sim(1);
     let members = cluster_with_history(sim, 1);
