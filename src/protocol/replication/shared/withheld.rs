@@ -17,7 +17,7 @@ const NAMED_KEYS: usize = 10;
 /// Finds out which of the saved values may have been deleted.
 #[derive(Debug)]
 pub(super) struct Check {
-    /// The saved values that are older than every kept deletion, until the peer sends their keys.
+    /// The saved values that may have outlived their deletion, until the peer sends their keys.
     pub(super) unconfirmed: Records,
     /// Whether the peer has one of them unchanged. Otherwise, it may never have had this table.
     is_same_table: bool,

@@ -56,6 +56,18 @@ fn returning_host_withholds_a_key_that_may_have_been_deleted() {
 }
 
 #[test]
+fn keys_that_are_created_again_do_not_hide_the_gap() {
+    for recreated in [1, KEPT / 2] {
+        let sim = &checked_sim(1);
+        let stayed = forget_without_host_0(sim);
+        for number in 0..recreated {
+            stayed.shared.set(&format!("job/{number}"), "again").unwrap();
+        }
+        assert_waits(sim, &Member::start(sim, forgetful(0)), &["deleted", "only"]);
+    }
+}
+
+#[test]
 fn only_an_operator_ends_the_wait() {
     each_seed(|sim| {
         let stayed = forget_without_host_0(sim);
@@ -182,6 +194,8 @@ fn forgetful(number: u8) -> Builder {
 fn forget_without_host_0(sim: &Sim) -> Member {
     let [away, stayed] = [0, 1].map(|it| Member::start(sim, forgetful(it)));
     stayed.node.wait_joined(TIMEOUT).unwrap();
+    set_and_delete(&away, "early", 1, None);
+    sim.run_for(secs(1));
     confirm(away.shared.set("kept", "old"));
     confirm(away.shared.set("deleted", "old"));
     leave_with_the_only_copy(sim, away);
