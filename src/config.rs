@@ -20,7 +20,7 @@ pub const DEFAULT_PORT: u16 = 9_000;
 const DEFAULT_CLUSTER: &str = "grapevine";
 
 /// The maximum length of a key in bytes.
-pub(crate) const MAX_KEY_BYTES: usize = 256;
+pub const MAX_KEY_BYTES: usize = 256;
 /// The highest setting of `limits.value_bytes`.
 pub const MAX_VALUE_BYTES: usize = 16 << 20;
 /// How many tombstones are kept of those that hide a shared value without a TTL.

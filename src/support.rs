@@ -37,6 +37,9 @@ pub use crate::node::plaintext::Listener;
 // The history of shared keys.
 pub use crate::protocol::state::MAX_NOTE_BYTES;
 pub use crate::shared::{KeyHistory, PastChange, PastKind};
+// The routes among the shared keys.
+pub use crate::config::MAX_KEY_BYTES;
+pub use crate::protocol::state::{ROUTES_PREFIX, is_route};
 // Seeds that are this host.
 pub use crate::runtime::host_addresses::is_address_of_host;
 // Durations in JSON.

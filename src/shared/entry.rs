@@ -12,7 +12,7 @@ use crate::instant::Instant;
 use crate::member::{Name, milliseconds_if_any};
 use crate::node::backend::Backend;
 use crate::protocol::Core;
-use crate::protocol::state::SharedRecord;
+use crate::protocol::state::{SharedRecord, is_listed_under};
 use crate::value::{Key, Value};
 
 /// A shared key and its value.
@@ -103,7 +103,8 @@ impl SharedEntry {
         let (rows, now) = backend.read(|core, now| (core.table().rows().clone(), now));
         let mut first = Vec::new();
         let mut others = 0;
-        for (key, row) in rows.iter_from(prefix).take_while(|(key, _)| key.starts_with(prefix)) {
+        let rows = rows.iter_from(prefix).take_while(|(key, _)| key.starts_with(prefix));
+        for (key, row) in rows.filter(|(key, _)| is_listed_under(prefix, key)) {
             if first.len() < limit {
                 first.extend(SharedEntry::new(now, key.clone(), &row.record));
             } else if row.record.value(now).is_some() {

@@ -9,7 +9,7 @@ use crate::node::Change;
 use crate::node::backend::Backend;
 use crate::node::watch::{View, pop_change};
 use crate::protocol::layer::{Layer, Maps, News};
-use crate::protocol::state::{Members, SharedRecord, SortedMap, Stored};
+use crate::protocol::state::{Members, SharedRecord, SortedMap, Stored, is_listed_under, is_route};
 use crate::runtime::subscription::{Subscribers, Subscription};
 use crate::shared::conflicts::report_if_lost;
 use crate::shared::contests::Contests;
@@ -51,16 +51,16 @@ impl Layer for Watches {
             report_if_lost(maps, stored);
             self.contests.update(stored);
         }
-        if !self.is_table_readable {
-            self.is_table_readable = maps.is_table_readable();
-            if self.is_table_readable {
-                // This makes each watch look at all keys.
-                self.subscribers.lock().publish(&Event::Missed { count: 0 });
-            }
-            return;
+        let was_readable = self.is_table_readable;
+        self.is_table_readable = maps.is_table_readable();
+        if self.is_table_readable && !was_readable {
+            // This makes each watch look at all keys.
+            return self.subscribers.lock().publish(&Event::Missed { count: 0 });
         }
         let peer = maps.members().me();
-        for Stored { key, .. } in &news.shared {
+        // Even an old route is better than none, so those don't wait for the join.
+        for Stored { key, .. } in news.shared.iter().filter(|it| was_readable || is_route(&it.key))
+        {
             // Only the event's key matters.
             let key = format!("{PREFIX}{key}").into();
             let event = Event::Delete { peer, name: peer.into(), generation: 0, key, version: 0 };
@@ -126,6 +126,9 @@ impl SharedView {
 
     /// Queues the change from what was reported for a key to its current value, if they differ.
     fn compare(&mut self, now: Instant, key: Key, current: Option<&SharedRecord>) {
+        if !is_listed_under(&self.prefix, &key) {
+            return;
+        }
         let Some(new) = current.and_then(|record| Found::new(now, record)) else {
             if let Some((key, mut last)) = self.reported.remove(&key) {
                 last.removal = Removal::of(now, &last.record, current);
@@ -148,7 +151,7 @@ impl SharedView {
 impl View<SharedEntry> for SharedView {
     fn refresh_all(&mut self) {
         let Some(backend) = self.node.upgrade() else { return };
-        if !backend.read(|core, _| core.is_table_readable()) {
+        if !is_route(&self.prefix) && !backend.read(|core, _| core.is_table_readable()) {
             return;
         }
         let (rows, now) = backend.read(|core, now| (core.table().rows().clone(), now));

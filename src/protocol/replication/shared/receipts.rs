@@ -14,7 +14,7 @@ use crate::instant::Instant;
 use crate::member::{MemberState, PeerAddr};
 use crate::protocol::context::{Context, Notice};
 use crate::protocol::path::{Path, Sender};
-use crate::protocol::state::Members;
+use crate::protocol::state::{Members, is_route};
 use crate::protocol::wire::{Handover, Message, Receipt};
 use crate::value::Key;
 
@@ -211,7 +211,7 @@ impl Receipts {
         let has_other_copy = self.holder.is_some_and(is_running) && self.held >= self.orphaned;
         if is_unfinished
             && !has_other_copy
-            && let Some(key) = cx.table.rows().first_key()
+            && let Some(key) = cx.table.rows().keys().find(|key| !is_route(key))
         {
             return Err(not_replicated(&cx.members, key));
         }
