@@ -30,6 +30,7 @@ const TOPICS: [(&str, &[&str]); 9] = [
             "serve",
             "serve_*",
             "pin",
+            "fallback",
             "client",
             "service_advertise",
             "service_timeout",

@@ -129,6 +129,16 @@ impl ServiceBuilder {
         self
     }
 
+    /// Makes the action with exactly this pattern a [fallback](Service::add_fallback), however it is
+    /// added. Call this once for each pattern.
+    #[must_use]
+    pub fn fallback(mut self, pattern: impl IntoPattern) -> Self {
+        if let Some(pattern) = self.pattern("fallback", pattern) {
+            self.config.fallbacks.push(pattern);
+        }
+        self
+    }
+
     /// Adds a service outside the cluster, such as a Seneca service, with its `HOST:PORT` and a
     /// pattern for the messages to send there. These calls aren't encrypted.
     #[must_use]
@@ -205,13 +215,6 @@ impl ServiceBuilder {
         self
     }
 
-    /// Sets how long a pattern is absent after its last provider has stopped. For tests only.
-    #[doc(hidden)]
-    pub fn absence_time(mut self, time: Duration) -> Self {
-        self.config.absence_time = time;
-        self
-    }
-
     /// Sets the maximum number of incoming connections, from 1 to 65,536. At the limit, a new
     /// connection replaces the longest-idle one, or is refused if none is idle. Default: 2,048.
     ///
@@ -278,9 +281,9 @@ impl ServiceBuilder {
     /// node](Builder::settings_from_env) from its environment variable, such as `GRAPEVINE_LISTEN`,
     /// `GRAPEVINE_SERVICE_TIMEOUT` or `GRAPEVINE_SEED`.
     ///
-    /// `GRAPEVINE_PIN` and `GRAPEVINE_CLIENT` replace the earlier lists. A later call to
-    /// [`pin`](Self::pin) or [`client`](Self::client) adds to them, so to rule out what the
-    /// environment allows, use `setting("pin", …)`.
+    /// `GRAPEVINE_PIN`, `GRAPEVINE_FALLBACK` and `GRAPEVINE_CLIENT` replace the earlier lists. A later
+    /// call such as [`pin`](Self::pin) adds to them, so to rule out what the environment allows, use
+    /// `setting("pin", …)`.
     ///
     /// Later calls override earlier ones, so put your defaults first, including any call to
     /// [`gossip`](Self::gossip). A [node](Self::node) that is already running keeps its settings,
@@ -362,6 +365,7 @@ impl ServiceBuilder {
         let values = field.setting.values(text)?;
         match name {
             "pin" => self.config.pins.clear(),
+            "fallback" if !values.is_empty() => self.config.fallbacks.clear(),
             "client" if !values.is_empty() => self.config.clients.clear(),
             _ => {}
         }

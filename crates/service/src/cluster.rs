@@ -1,30 +1,31 @@
 //! Publishes this service's actions to the cluster, and watches what other nodes publish.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine_cluster::{
     Error, Event, EventFilter, EventKind, Extension, Node, PeerAddr, Subscription, TryRecvError,
 };
 
-use crate::actions::Presence;
-use crate::actions::absence::Ending;
+use crate::actions::{Action, Kinds, Presence};
 use crate::client::advertisement::{EXTENSION, KEY, PATTERNS};
-use crate::client::listing::{Listing, State, Status};
+use crate::client::listing::{Listing, Status};
 use crate::config::{ServiceConfig, config};
 use crate::pattern::Pattern;
-use crate::retirement;
+use crate::routes::Own;
 use crate::runtime::Runtime;
-use crate::sync::{after, at, never, select};
+use crate::sync::{Receiver, after, never, select};
 use crate::work::Phase;
 
 /// How long after the join an application has to add its actions, before its pins are checked.
 const STARTUP_TIME: Duration = Duration::from_secs(5);
+/// How often a record that couldn't be written is tried again.
+const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
 /// Publishes the patterns that other nodes can call now. `changed` is the only action that has
 /// changed, or `None` if any may have.
 pub(super) fn publish(runtime: &Runtime, changed: Option<&Pattern>) -> Result<(), Error> {
-    let Some(addr) = runtime.advertised() else { return Ok(()) };
     if runtime.work.phase() > Phase::Running {
         runtime.withdraw();
         return Ok(());
@@ -40,66 +41,60 @@ pub(super) fn publish(runtime: &Runtime, changed: Option<&Pattern>) -> Result<()
     reviewed.extend(runtime.config.pins.iter().filter(is_affected).cloned());
     reviewed.sort();
     reviewed.dedup();
-    let mut offered = Vec::new();
-    for pattern in &reviewed {
-        let status = status_of(runtime, pattern);
-        listing.set(pattern, status)?;
-        if status.is_offered() {
-            offered.push(pattern.clone());
-        }
+    let mut described = Vec::new();
+    for pattern in reviewed {
+        let (status, own) = describe(runtime, &pattern);
+        listing.set(&pattern, status)?;
+        described.push((pattern, own));
     }
-    if listing.offered_count() > PATTERNS {
+    if listing.len() > PATTERNS {
         return Err(Error::too_many_actions(PATTERNS));
     }
-    if !listing.is_empty() || runtime.node.entry(runtime.node.addr(), KEY).is_some() {
-        write(runtime, &listing, addr)?;
-        runtime.directory.set_own(changed.and(Some(&reviewed)), offered);
-    }
+    write(runtime, &listing)?;
     *runtime.listing.lock() = Some(listing);
+    for (pattern, own) in described {
+        runtime.routes.set_own(&pattern, own);
+    }
     Ok(())
 }
 
-/// Returns what to publish about a pattern. It may stand for the action that has this pattern, and
-/// if it is a pin, for the more general action that the pin calls.
-fn status_of(runtime: &Runtime, pattern: &Pattern) -> Status {
-    let mut actions = Vec::from_iter(runtime.actions.get(pattern).map(|it| (pattern.clone(), it)));
-    if runtime.config.pins.contains(pattern) {
-        actions.extend(runtime.actions.find(pattern, &[]).map(|it| (it.pattern, it.action)));
-    }
-    actions.retain(|(own, _)| runtime.offered_as(own).contains(pattern));
-    let presences = Vec::from_iter(actions.iter().filter_map(|(_, it)| it.presence_for(None)));
-    let by_precedence = [
-        (Presence::Vacant, State::Vacant),
-        (Presence::Served, State::Served),
-        (Presence::Withdrawing, State::Withdrawing),
-        (Presence::Absent, State::Absent),
-    ];
-    let found = by_precedence.into_iter().find(|(presence, _)| presences.contains(presence));
-    Status {
-        state: found.map(|(_, state)| state),
-        is_retiring: actions.iter().any(|(_, action)| action.is_retiring()),
-    }
+/// Returns what to publish about a pattern, and what the routes need to know. It may stand for the
+/// action that has this pattern, and if it is a pin, for the more general action that the pin calls.
+fn describe(runtime: &Runtime, pattern: &Pattern) -> (Status, Own) {
+    let action = runtime.actions.get(pattern).filter(|it| it.presence_for(None).is_some());
+    let is_pin = runtime.config.pins.contains(pattern);
+    let behind = is_pin.then(|| runtime.actions.find(pattern, &[])).flatten();
+    let behind = behind.filter(|it| it.pattern != *pattern);
+    let behind = behind.filter(|it| runtime.offered_as(&it.pattern).contains(pattern));
+    let is_open = action.is_some() && runtime.offered_as(pattern).contains(pattern);
+    let offered = action.iter().filter(|_| is_open).chain(behind.iter().map(|it| &it.action));
+    let presences = Vec::from_iter(offered.filter_map(|it| it.presence_for(None)));
+    let presence =
+        [Presence::Vacant, Presence::Served].into_iter().find(|it| presences.contains(it));
+    let actions = action.iter().chain(behind.iter().map(|it| &it.action));
+    let kinds: Kinds = actions.map(|it| it.kinds()).collect();
+    // Once a pin's own action has gone, a more general one could be offered in its place.
+    let is_private = action.is_some() && (!is_open || is_pin);
+    let has_successor =
+        |it: &Arc<Action>| it.has_worker() || runtime.node.name().as_addr().is_none();
+    let own = Own {
+        kinds,
+        is_offered: presence.is_some(),
+        is_private,
+        has_successor: is_private && action.as_ref().is_some_and(has_successor),
+        stands_for: behind.map(|it| it.pattern),
+    };
+    (Status { presence, is_fallback: kinds.has_fallback }, own)
 }
 
-/// Sets the key. If the value is too large, the other lists make way for the patterns on offer.
-fn write(runtime: &Runtime, listing: &Listing, addr: SocketAddr) -> Result<(), Error> {
-    let addr = addr.to_string();
+fn write(runtime: &Runtime, listing: &Listing) -> Result<(), Error> {
+    let Some(addr) = runtime.advertised() else { return Ok(()) };
     let instance = runtime.instance.split('/').next().unwrap_or_default();
-    // A deletion would look like a stop, so an empty advertisement stays for a while.
-    let ttl = listing.is_empty().then_some(runtime.config.absence_time);
-    let mut draft = listing.draft();
-    if let Some(extension) = runtime.extension.lock().as_ref() {
-        loop {
-            match extension.set_with_ttl(draft.encode(&addr, instance)?, ttl) {
-                Ok(()) => break,
-                Err(Error::ValueTooLarge { len, limit, .. })
-                    if draft.shorten(len.saturating_sub(limit).max(1)) => {}
-                Err(error) => return Err(error),
-            }
-        }
+    match runtime.extension.lock().as_ref() {
+        Some(key) if listing.len() == 0 => key.delete().map(drop),
+        Some(key) => key.set_with_ttl(listing.encode(&addr.to_string(), instance)?, None),
+        None => Ok(()),
     }
-    Ending::Evicted.log(&draft.evicted());
-    Ok(())
 }
 
 /// Reserves the node for a service that other nodes can call. A node can have only one.
@@ -172,24 +167,26 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
     let node = &runtime.node;
     let mut published_as = None;
     let mut pin_check = never();
-    // The requests that come with the join are about the actions of earlier processes.
-    let mut has_joined = false;
-    let mut own_absence_ends = None;
-    let (_, absence_changed) = &runtime.absence_changed;
-    runtime.directory.refresh_all(node);
+    let mut retry = never();
+    let routes = &runtime.routes;
+    routes.refresh_all();
     loop {
-        // The node may have been ready before the subscription, or before its events were read.
-        has_joined = has_joined || node.health().is_ready() && events.readable().is_empty();
-        let deadline = runtime.directory.expire().into_iter().chain(own_absence_ends).min();
         let event = select! {
             recv(events.readable()) -> _ => events.try_recv(),
             recv(runtime.ended) -> _ => return,
-            recv(absence_changed) -> _ => {
-                own_absence_ends = review_absences(runtime);
+            recv(routes.has_news) -> _ => {
+                if node.ensure_running().is_err() {
+                    break;
+                }
+                routes.read();
                 continue;
             }
-            recv(deadline.map_or_else(never, at)) -> _ => {
-                own_absence_ends = review_absences(runtime);
+            recv(routes.needs_review) -> _ => {
+                retry = review_routes(runtime);
+                continue;
+            }
+            recv(retry) -> _ => {
+                retry = review_routes(runtime);
                 continue;
             }
             recv(pin_check) -> _ => {
@@ -204,49 +201,55 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
                 log_address(runtime);
             }
             published_as = Some(me);
+            routes.read_name();
             publish_again(runtime, None);
         }
         match event {
             Ok(Event::Stopped { .. }) | Err(TryRecvError::Disconnected) => break,
             Err(TryRecvError::Empty) => {}
             Ok(Event::Ready) => {
-                has_joined = true;
                 pin_check = after(STARTUP_TIME);
-            }
-            Ok(Event::Update { peer, key, value, .. }) if *key != *KEY => {
-                if let Some(pattern) = retirement::requested_by(&key, &value)
-                    && has_joined
-                    && peer != me
-                {
-                    retirement::retire(runtime, &pattern);
-                    announce_change(runtime, None);
-                }
+                retry = review_routes(runtime);
             }
             Ok(Event::Missed { .. }) => {
                 events.skip_waiting();
-                runtime.directory.refresh_all(node);
+                routes.refresh_all();
+                retry = review_routes(runtime);
             }
             Ok(event) => {
                 if let Some(peer) = event.peer()
                     && peer != me
                 {
-                    runtime.directory.refresh(node, peer);
+                    routes.refresh(peer);
                 }
             }
         }
     }
     // A stopped node receives no updates, so the directory would be out of date.
     runtime.directory.close();
-    review_absences(runtime);
 }
 
-/// Ends the local absences that are due, and returns when the next one is.
-fn review_absences(runtime: &Runtime) -> Option<Instant> {
-    let review = retirement::review(runtime);
-    if review.has_changed {
+/// Acts on the records that have changed, and writes the pending ones. Returns when to try again.
+fn review_routes(runtime: &Runtime) -> Receiver<Instant> {
+    let groups = Vec::from_iter(runtime.groups.lock().keys().cloned());
+    for pattern in groups {
+        release_if_retired(runtime, &pattern);
+    }
+    if !runtime.config.pins.is_empty() {
         announce_change(runtime, None);
     }
-    review.next_deadline
+    let is_ready = runtime.node.health().is_ready();
+    if is_ready && runtime.routes.write_pending() { after(RETRY_PERIOD) } else { never() }
+}
+
+/// Stops holding calls for the next worker of an action, if none is to come.
+pub(super) fn release_if_retired(runtime: &Runtime, pattern: &Pattern) {
+    let group = runtime.groups.lock().get(pattern).cloned();
+    let Some(group) = group.filter(|it| it.is_lingering()) else { return };
+    if runtime.names_of(pattern).iter().any(|name| runtime.routes.is_retired(name)) {
+        group.stop_lingering();
+        announce_change(runtime, Some(pattern));
+    }
 }
 
 /// Tells other nodes, and the calls that wait here, that the actions have changed. `changed` is as

@@ -27,6 +27,7 @@ pub struct ServiceConfig {
     pub listen_plain: Option<SocketAddr>,
     pub advertise: Option<SocketAddr>,
     pub pins: Vec<Pattern>,
+    pub fallbacks: Vec<Pattern>,
     pub clients: Vec<(String, Pattern)>,
     pub timeout: Duration,
     pub prefer_zone: bool,
@@ -37,9 +38,6 @@ pub struct ServiceConfig {
     /// How long a message may take to arrive after its first byte. Only our tests change it.
     #[doc(hidden)]
     pub line_time: Duration,
-    /// How long a pattern is absent after its last provider has stopped. Only our tests change it.
-    #[doc(hidden)]
-    pub absence_time: Duration,
     pub connections: usize,
     /// The maximum number of connections to each provider. Only our tests change it.
     #[doc(hidden)]
@@ -55,6 +53,7 @@ impl Default for ServiceConfig {
             listen_plain: None,
             advertise: None,
             pins: Vec::new(),
+            fallbacks: Vec::new(),
             clients: Vec::new(),
             timeout: Duration::from_millis(22_222),
             prefer_zone: true,
@@ -63,7 +62,6 @@ impl Default for ServiceConfig {
             message_bytes: 8 << 20,
             buffered_bytes: 64 << 20,
             line_time: Duration::from_secs(30),
-            absence_time: Duration::from_secs(300),
             connections: 2_048,
             connections_per_provider: 2,
             connect_timeout: Duration::from_secs(1),
@@ -86,6 +84,7 @@ impl ServiceConfig {
             found.extend(addr.map(|addr| format!("{name}={addr}")));
         }
         found.extend(self.pins.iter().map(|pin| format!("pin={pin}")));
+        found.extend(self.fallbacks.iter().map(|pattern| format!("fallback={pattern}")));
         found.extend(self.clients.iter().map(|(addr, pin)| format!("client={addr} for {pin}")));
         macro_rules! compare {
             ($($field:ident),+) => {$(

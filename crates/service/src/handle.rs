@@ -1,7 +1,7 @@
 //! The handle to a running service.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_cluster::support::{DRAIN_TIME, Drain, Listener};
@@ -9,9 +9,7 @@ use grapevine_cluster::{Error, Node, Subscription};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::actions::absence::Absence;
-use crate::actions::group::Group;
-use crate::actions::{Action, PendingCall};
+use crate::actions::{Action, PendingCall, Stance};
 use crate::call::{self, Call, CallOptions, Search};
 use crate::client::advertisement::PATTERNS;
 use crate::client::events::{ServiceEvent, ServiceInfo};
@@ -22,7 +20,7 @@ use crate::error::{ActError, Failure};
 use crate::lock::MutexGuard;
 use crate::message::IntoMessage;
 use crate::pattern::{self, IntoPattern, Pattern};
-use crate::retirement;
+use crate::routes::RETIRE_TIMEOUT;
 use crate::runtime::Runtime;
 use crate::seneca::Mode;
 use crate::server::{Connections, Server, ServerKind};
@@ -205,7 +203,35 @@ impl Service {
         R: Serialize,
         F: Fn(M) -> Result<R, Failure> + Send + Sync + 'static,
     {
-        self.add_gated(pattern, |_| Ok(()), move |(), message| handler(message))
+        self.add_gated(pattern, Stance::Ordinary, |_| Ok(()), move |(), message| handler(message))
+    }
+
+    /// Registers a *fallback*: an action that can handle every message that it matches.
+    ///
+    /// If it is the next best action for a message, it takes the call as soon as the more specific
+    /// pattern has no provider. So a canary can simply stop, and a rollback needs no command. But it
+    /// also takes the calls of a tenant's own worker or a dry run, so only use it if that is safe.
+    ///
+    /// ```
+    /// # let service = grapevine_service::Service::builder().start()?;
+    /// use serde_json::{Value, json};
+    ///
+    /// service.add_fallback("cmd:render", |_: Value| Ok(json!({"by": "general"})))?;
+    /// service.add("cmd:render,format:html", |_: Value| Ok(json!({"by": "canary"})))?;
+    /// service.remove("cmd:render,format:html")?;
+    /// assert_eq!(service.act::<Value>("cmd:render,format:html")?["by"], "general");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Service::add`].
+    pub fn add_fallback<M, R, F>(&self, pattern: impl IntoPattern, handler: F) -> Result<(), Error>
+    where
+        M: DeserializeOwned,
+        R: Serialize,
+        F: Fn(M) -> Result<R, Failure> + Send + Sync + 'static,
+    {
+        self.add_gated(pattern, Stance::Fallback, |_| Ok(()), move |(), message| handler(message))
     }
 
     /// Like [`Service::add`], for a handler that needs a permit to start. A one-way message is only
@@ -214,15 +240,19 @@ impl Service {
     pub fn add_gated<P, M: DeserializeOwned, R: Serialize>(
         &self,
         pattern: impl IntoPattern,
+        stance: Stance,
         gate: impl Fn(&PendingCall<'_>) -> Result<P, Failure> + Send + Sync + 'static,
         handler: impl Fn(P, M) -> Result<R, Failure> + Send + Sync + 'static,
     ) -> Result<(), Error> {
         let pattern = pattern.into_pattern()?;
         let runtime = self.runtime();
         let Runtime { work, pools, config, .. } = &**runtime;
-        let action = Action::with_handler(gate, handler, work.clone(), pools, config);
+        let stance = runtime.stance(&pattern, stance);
+        let action = Action::with_handler(gate, handler, stance, work.clone(), pools, config);
         let publishing = detach_inboxes(runtime, &pattern);
-        self.add_action(pattern, action, publishing)
+        self.add_action(pattern.clone(), action, publishing)?;
+        runtime.routes.on_start(runtime.names_of(&pattern));
+        Ok(())
     }
 
     pub(super) fn runtime(&self) -> &Arc<Runtime> {
@@ -263,9 +293,8 @@ impl Service {
 
     /// Removes an action. Returns `false` if there was none with this pattern.
     ///
-    /// If this was its last provider, less specific actions get its calls. But if the service stops
-    /// within 250 ms, the removal counts as part of the stop, and the pattern becomes
-    /// [absent](Service::retire). Until that is clear, those calls wait.
+    /// If this was its last provider, and it hides an action that isn't a fallback, the pattern
+    /// becomes [absent](Service::retire).
     ///
     /// # Errors
     /// Returns [`Error::InvalidPattern`] if the pattern is invalid, and [`Error::Stopped`] if the
@@ -273,42 +302,48 @@ impl Service {
     pub fn remove(&self, pattern: impl IntoPattern) -> Result<bool, Error> {
         let pattern = pattern.into_pattern()?;
         let runtime = self.runtime();
-        let withdrawal = Absence::after_withdrawal(Weak::new(), Duration::ZERO, sync::now());
-        let absent = Arc::new(Group::absent(runtime.unless_stopping(withdrawal)));
-        let publishing = detach_inboxes(runtime, &pattern);
-        remove_action(runtime, &pattern, Some(absent), publishing)
+        remove_action(runtime, &pattern, detach_inboxes(runtime, &pattern))
     }
 
     /// Tells every member that a pattern is gone for good, so that less specific actions may take
-    /// its calls. Returns `false` if this node knows no such pattern.
+    /// its calls.
     ///
-    /// When the last provider of a pattern stops or fails, the pattern is *absent*: its calls fail
-    /// with [`ActError::NotFound`] rather than run another action. That lasts for five minutes after
-    /// a stop, and until the member is [forgotten](Node::forget) after a failure. Retiring the
-    /// pattern ends the absence at once.
+    /// The cluster records each pattern that hides another action. While such a pattern has no
+    /// provider, it is *absent*: its calls fail with [`ActError::NotFound`], unless the next best
+    /// action is a [fallback](Service::add_fallback). Only retiring it ends that.
     ///
-    /// If the pattern is still on offer, its current providers keep serving it, but it won't become
-    /// absent if they go within an hour. So call this just before a release that drops the pattern.
+    /// Its current providers keep serving it, but one that starts later undoes the retirement. So
+    /// call this after the last provider has stopped, and to avoid failed calls, also before.
+    ///
+    /// This waits up to 10 seconds until another member has a copy, if any is alive.
     ///
     /// # Errors
-    /// Returns [`Error::InvalidPattern`] if the pattern is invalid, [`Error::NotJoined`] if the node
-    /// doesn't join within 10 seconds, and [`Error::Stopped`] if the service is closed.
-    pub fn retire(&self, pattern: impl IntoPattern) -> Result<bool, Error> {
-        let is_known = retirement::request(self.runtime(), &pattern.into_pattern()?)?;
-        cluster::announce_change(self.runtime(), None);
-        Ok(is_known)
+    /// - [`Error::InvalidPattern`] if the pattern is invalid.
+    /// - [`Error::UnknownPattern`] if this member has never seen it.
+    /// - [`Error::NotJoined`] if the node doesn't join within 10 seconds.
+    /// - [`Error::NotReplicated`] or [`Error::NotSaved`] if it is retired, but that isn't confirmed.
+    /// - [`Error::Stopped`] if the service is closed.
+    pub fn retire(&self, pattern: impl IntoPattern) -> Result<(), Error> {
+        let pattern = pattern.into_pattern()?;
+        self.wait_joined(RETIRE_TIMEOUT)?;
+        if self.is_closed() {
+            return Err(Error::Stopped);
+        }
+        self.runtime().routes.retire(&pattern)
     }
 
     /// Returns the patterns that are [absent](Service::retire), in sorted order.
     pub fn absent(&self) -> Vec<Pattern> {
-        let runtime = self.runtime();
-        let mut absent = runtime.actions.patterns_where(Action::is_absent);
-        absent.extend(runtime.offers_of(&absent));
-        absent.retain(|pattern| !runtime.directory.knows(pattern));
-        absent.extend(runtime.directory.absent());
-        absent.sort();
-        absent.dedup();
-        absent
+        let routes = &self.runtime().routes;
+        routes.read();
+        routes.absent()
+    }
+
+    /// Returns the patterns that are [retired](Service::retire), in sorted order.
+    pub fn retired(&self) -> Vec<Pattern> {
+        let routes = &self.runtime().routes;
+        routes.read();
+        routes.retired()
     }
 
     /// Calls the action that matches a message, and waits for the result.
@@ -355,11 +390,7 @@ impl Service {
         let pin = pin.into_pattern()?;
         ServiceConfig { clients: vec![(addr.to_owned(), pin.clone())], ..ServiceConfig::default() }
             .check()?;
-        if self.inner.runtime.directory.add_client(addr, &pin) {
-            Ok(())
-        } else {
-            Err(Error::Stopped)
-        }
+        if self.inner.runtime.add_client(addr, &pin) { Ok(()) } else { Err(Error::Stopped) }
     }
 
     /// Waits until the node has joined the cluster and the service knows the members' actions.
@@ -371,7 +402,7 @@ impl Service {
     pub fn wait_joined(&self, timeout: Duration) -> Result<(), Error> {
         let runtime = &self.inner.runtime;
         runtime.node.wait_joined(timeout)?;
-        runtime.directory.refresh_all(&runtime.node);
+        runtime.routes.refresh_all();
         Ok(())
     }
 
@@ -441,11 +472,13 @@ impl Service {
         if let Some(addr) = runtime.advertised()
             && !patterns.is_empty()
         {
+            let fallbacks = runtime.actions.patterns_where(|action| action.kinds().has_fallback);
             services.push(ServiceInfo {
                 peer: Some(runtime.node.addr()),
                 name: Some(runtime.node.name()),
                 addr: addr.to_string(),
                 patterns,
+                fallbacks: runtime.offers_of(&fallbacks),
             });
             services.sort_by(|a, b| (a.peer, &a.addr).cmp(&(b.peer, &b.addr)));
         }
@@ -472,6 +505,7 @@ impl Service {
             requests_expired: read(&counters.requests_expired),
             request_time: counters.request_time.latency(),
             queue: runtime.pools.all().iter().map(|pool| pool.waiting()).sum(),
+            unrecorded_patterns: runtime.routes.unrecorded(),
             connections: self.inner.connections.number(),
             refused: counters.refused(),
             providers: runtime.directory.stats(),
@@ -562,7 +596,6 @@ impl Drain for Inner {
         if self.runtime.work.enter(Phase::Draining) {
             cluster::publish_again(&self.runtime, None);
             self.runtime.stop_lingering();
-            self.runtime.review_absences_soon();
         }
     }
 
@@ -688,7 +721,6 @@ fn detach_inboxes<'r>(runtime: &'r Runtime, pattern: &Pattern) -> MutexGuard<'r,
 pub(super) fn remove_action(
     runtime: &Runtime,
     pattern: &Pattern,
-    absent: Option<Arc<Group>>,
     publishing: MutexGuard<'_, ()>,
 ) -> Result<bool, Error> {
     if runtime.is_closed() {
@@ -696,20 +728,12 @@ pub(super) fn remove_action(
     }
     let Some(action) = runtime.actions.get(pattern) else { return Ok(false) };
     let was_used = !action.is_unused();
-    let removed = match absent.filter(|group| group.absence().is_some() && !action.is_retiring()) {
-        // A new action, so that the threads of the old one end.
-        Some(group) => {
-            let placeholder = Action::with_inboxes(group, &runtime.pools, &runtime.config);
-            runtime.actions.add(pattern.clone(), placeholder)
-        }
-        None => runtime.actions.remove(pattern),
-    };
+    let removed = runtime.actions.remove(pattern);
     let published = cluster::publish(runtime, Some(pattern));
     // Unlock before the removed handler is dropped.
     drop(publishing);
     drop((action, removed));
     runtime.directory.notify_changed();
-    runtime.review_absences_soon();
     published?;
     Ok(was_used)
 }

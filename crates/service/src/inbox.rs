@@ -12,11 +12,10 @@ use grapevine_cluster::{Error, Pollable};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::actions::Action;
-use crate::actions::absence::Absence;
 use crate::actions::group::{Departure, Group, Keep};
 use crate::actions::queue::{IncomingCall, Queue};
-use crate::cluster::announce_change;
+use crate::actions::{Action, Stance};
+use crate::cluster::{announce_change, publish, release_if_retired};
 use crate::context::Context;
 use crate::error::{Failure, NO_DETAILS};
 use crate::handle::{Service, remove_action};
@@ -25,7 +24,7 @@ use crate::lock::Mutex;
 use crate::pattern::{IntoPattern, Pattern};
 use crate::runtime::Runtime;
 use crate::seneca::json::parsed_bytes;
-use crate::{sync, threads};
+use crate::threads;
 
 /// The longest that a pattern stays on offer without an inbox.
 const MAX_LINGER: Duration = Duration::from_secs(60);
@@ -141,31 +140,57 @@ impl Inbox {
         pattern: impl IntoPattern,
         timeout: Option<Duration>,
     ) -> Result<(), InboxError> {
+        self.add_as(pattern, timeout, Stance::Ordinary)
+    }
+
+    /// Like [`Inbox::add`], for a [fallback](Service::add_fallback).
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Inbox::add`].
+    pub fn add_fallback(
+        &self,
+        pattern: impl IntoPattern,
+        timeout: Option<Duration>,
+    ) -> Result<(), InboxError> {
+        self.add_as(pattern, timeout, Stance::Fallback)
+    }
+
+    fn add_as(
+        &self,
+        pattern: impl IntoPattern,
+        timeout: Option<Duration>,
+        stance: Stance,
+    ) -> Result<(), InboxError> {
         let pattern = pattern.into_pattern().map_err(Error::from)?;
+        let runtime = self.service.runtime();
+        let stance = runtime.stance(&pattern, stance);
         let mut patterns = self.patterns.lock();
-        let mut groups = self.service.runtime().groups.lock();
-        if self.service.runtime().is_closed() {
+        let mut groups = runtime.groups.lock();
+        if runtime.is_closed() {
             return Err(Error::Stopped.into());
         }
         self.queue.set_withdrawn(false);
         match groups.entry(pattern.clone()) {
             Entry::Occupied(group) => {
-                let was_vacant = group.get().is_vacant_for(None);
-                group.get().add(&self.queue, timeout);
-                // A retirement is about the workers that were running at the time.
-                let retiring =
-                    self.service.runtime().actions.get(&pattern).filter(|it| it.is_retiring());
-                if let Some(action) = &retiring {
-                    action.set_retiring_until(None);
-                }
-                if was_vacant || retiring.is_some() {
-                    announce_change(self.service.runtime(), Some(&pattern));
+                let group = group.get();
+                let before = (group.is_vacant_for(None), group.kinds());
+                group.add(&self.queue, timeout, stance);
+                if (group.is_vacant_for(None), group.kinds()) != before {
+                    let publishing = runtime.publishing.lock();
+                    let published = publish(runtime, Some(&pattern));
+                    drop(publishing);
+                    if published.is_err() {
+                        group.remove(&self.queue, Departure::AT_ONCE);
+                        announce_change(runtime, None);
+                    }
+                    runtime.directory.notify_changed();
+                    published?;
                 }
             }
             Entry::Vacant(place) => {
                 let group = Arc::new(Group::default());
-                group.add(&self.queue, timeout);
-                let Runtime { pools, config, publishing, actions, .. } = &**self.service.runtime();
+                group.add(&self.queue, timeout, stance);
+                let Runtime { pools, config, publishing, actions, .. } = &**runtime;
                 let action = Action::with_inboxes(group.clone(), pools, config);
                 let publishing = publishing.lock();
                 if actions.get(&pattern).is_some_and(|action| !action.is_unused()) {
@@ -175,6 +200,8 @@ impl Inbox {
                 place.insert(group);
             }
         }
+        drop(groups);
+        runtime.routes.on_start(runtime.names_of(&pattern));
         patterns.insert(pattern);
         Ok(())
     }
@@ -186,50 +213,22 @@ impl Inbox {
     /// During that time, calls go to the pattern's other providers, or else wait for a new inbox, so
     /// a server can replace its workers without failing them.
     ///
-    /// Afterward, less specific actions get the pattern's calls. But if you pass `None` and a
-    /// `linger`, the inbox counts as a worker that is stopping, so its patterns become
-    /// [absent](Service::retire).
+    /// A [fallback](Service::add_fallback) takes those calls at once. Without one, a pattern that
+    /// hides another action is [absent](Service::retire) afterward.
     pub fn withdraw(&self, pattern: Option<&Pattern>, linger: Duration) {
-        let linger = linger.min(MAX_LINGER);
         let is_worker = self.queue.worker().is_some();
-        let is_stop = pattern.is_none() && (is_worker || !linger.is_zero());
-        let absence = if is_stop { self.stop_worker() } else { self.withdrawal(linger) };
         let keep = if pattern.is_none() && is_worker { Keep::OwnCalls } else { Keep::Nothing };
-        // The application may have drained the pattern first, perhaps from another inbox.
-        if let Some(pattern) = pattern {
-            withdraw_absent(self.service.runtime(), pattern, &absence);
-        }
-        self.leave_groups(pattern, linger, keep, &absence);
+        self.leave_groups(pattern, Departure { linger: linger.min(MAX_LINGER), keep });
     }
 
     /// Stops one of a worker's patterns, as [`Inbox::withdraw`] does for all of them. Not public API.
     #[doc(hidden)]
     pub fn stop_pattern(&self, pattern: &Pattern, linger: Duration) {
-        let absence = self.service.runtime().absence_after_stop();
-        self.leave_groups(Some(pattern), linger.min(MAX_LINGER), Keep::OwnCalls, &absence);
+        let departure = Departure { linger: linger.min(MAX_LINGER), keep: Keep::OwnCalls };
+        self.leave_groups(Some(pattern), departure);
     }
 
-    fn withdrawal(&self, linger: Duration) -> Absence {
-        let absence = Absence::after_withdrawal(Arc::downgrade(&self.queue), linger, sync::now());
-        self.service.runtime().unless_stopping(absence)
-    }
-
-    /// Makes the withdrawals that haven't taken effect yet part of a stop, and returns its absence.
-    fn stop_worker(&self) -> Absence {
-        let runtime = self.service.runtime();
-        if runtime.turn_into_stops(|absence| absence.is_withdrawal_by(&self.queue)) {
-            announce_change(runtime, None);
-        }
-        runtime.absence_after_stop()
-    }
-
-    fn leave_groups(
-        &self,
-        pattern: Option<&Pattern>,
-        linger: Duration,
-        keep: Keep,
-        absence: &Absence,
-    ) {
+    fn leave_groups(&self, pattern: Option<&Pattern>, departure: Departure) {
         let runtime = self.service.runtime();
         let mut patterns = self.patterns.lock();
         let withdrawn: Vec<Pattern> = match pattern {
@@ -237,16 +236,13 @@ impl Inbox {
             None => patterns.iter().cloned().collect(),
         };
         for pattern in &withdrawn {
-            let is_retiring = runtime.actions.get(pattern).is_some_and(|it| it.is_retiring());
-            let absence = (!is_retiring).then(|| absence.clone());
-            withdraw(runtime, pattern, &self.queue, Departure { linger, keep, absence });
-            if keep == Keep::Nothing {
+            withdraw(runtime, pattern, &self.queue, departure);
+            if departure.keep == Keep::Nothing {
                 patterns.remove(pattern);
             }
         }
         if !withdrawn.is_empty() {
             announce_change(runtime, pattern);
-            runtime.review_absences_soon();
         }
         if pattern.is_none() || patterns.is_empty() {
             self.queue.set_withdrawn(true);
@@ -318,11 +314,7 @@ impl Inbox {
 
     /// Withdraws the actions, as dropping the inbox does, and wakes any threads waiting for a call.
     pub fn close(&self) {
-        let absence = match self.queue.worker() {
-            Some(_) => self.stop_worker(),
-            None => self.withdrawal(Duration::ZERO),
-        };
-        self.leave_groups(None, Duration::ZERO, Keep::Nothing, &absence);
+        self.leave_groups(None, Departure::AT_ONCE);
         self.queue.close();
     }
 
@@ -362,19 +354,8 @@ fn withdraw(runtime: &Arc<Runtime>, pattern: &Pattern, queue: &Arc<Queue>, depar
     if needs_timer && start_linger_timer(runtime.clone(), pattern.clone(), group.clone()).is_err() {
         group.stop_lingering();
     }
+    release_if_retired(runtime, pattern);
     remove_if_unused(runtime, pattern);
-}
-
-/// Turns the absence of a pattern, if it is absent, into a withdrawal.
-fn withdraw_absent(runtime: &Runtime, pattern: &Pattern, withdrawal: &Absence) {
-    let action = runtime.actions.get(pattern);
-    let Some(group) = action.as_ref().and_then(|action| action.group()) else { return };
-    if group.replace_absence(withdrawal, |_| true) {
-        group.stop_lingering();
-        remove_if_unused(runtime, pattern);
-        announce_change(runtime, Some(pattern));
-        runtime.review_absences_soon();
-    }
 }
 
 /// Starts a thread that removes the pattern after it has lingered, unless an inbox took over.
@@ -400,9 +381,9 @@ fn remove_if_unused(runtime: &Runtime, pattern: &Pattern) {
     let mut groups = runtime.groups.lock();
     let Some(group) = groups.get(pattern) else { return };
     if group.is_unused() {
-        let absent = groups.remove(pattern);
+        groups.remove(pattern);
         // A closed service offers nothing anyway.
-        let _ = remove_action(runtime, pattern, absent, runtime.publishing.lock());
+        let _ = remove_action(runtime, pattern, runtime.publishing.lock());
     }
 }
 

@@ -52,6 +52,12 @@ fn write(service: &Service) -> String {
         "Calls waiting for a thread, including local calls.",
         calls.queue,
     );
+    text.single(
+        "service_unrecorded_patterns",
+        "gauge",
+        "Patterns that hide an action of this member, and still lack a record.",
+        calls.unrecorded_patterns,
+    );
     text.single("service_connections", "gauge", "Open incoming connections.", calls.connections);
     let refused = calls.refused.iter().map(|(reason, count)| (label("reason", reason), *count));
     text.family("service_refused_total", "counter", "Refused messages and connections.", refused);

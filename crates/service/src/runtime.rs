@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 
 use grapevine_cluster::{Error, Extension, Node};
 
-use crate::actions::absence::Absence;
 use crate::actions::group::Group;
 use crate::actions::queue::Queue;
-use crate::actions::{Actions, Target};
+use crate::actions::{Actions, Stance, Target};
 use crate::answers::Answers;
 use crate::client::directory::Directory;
 use crate::client::listing::Listing;
@@ -21,7 +20,9 @@ use crate::net::budget::MemoryBudget;
 use crate::net::encryption::Keys;
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
+use crate::pattern::matcher::precedence;
 use crate::pool::Pools;
+use crate::routes::{Private, Routes};
 use crate::seneca;
 use crate::stats::Counters;
 use crate::sync::{self, AtomicBool, Ordering, Receiver, Sender, bounded};
@@ -52,7 +53,8 @@ pub(crate) struct Runtime {
     pub(super) plain_budget: Arc<MemoryBudget>,
     /// The memory budget for data buffered for slow readers.
     pub(super) unsent: Arc<MemoryBudget>,
-    pub(super) directory: Directory,
+    pub(super) directory: Arc<Directory>,
+    pub(super) routes: Routes,
     pub(super) keys: Keys,
     pub(super) counters: Arc<Counters>,
     pub(super) work: Arc<Work>,
@@ -63,8 +65,6 @@ pub(crate) struct Runtime {
     pub(super) publishing: Mutex<()>,
     /// What was last published. `None` before the first time, and after a failure.
     pub(super) listing: Mutex<Option<Listing>>,
-    /// Tells the directory's thread that a local absence has begun or changed.
-    pub(super) absence_changed: (Sender<()>, Receiver<()>),
     /// Dropped when the service is closed. No value is sent.
     open: Mutex<Option<Sender<()>>>,
     pub(super) ended: Receiver<()>,
@@ -89,8 +89,9 @@ impl Runtime {
         let version = env!("CARGO_PKG_VERSION");
         let (open, ended) = bounded(0);
         let unsent = MemoryBudget::new(config.buffered_bytes);
-        let directory = Directory::new(&node, &config, keys.clone(), &counters, &unsent);
-        Runtime {
+        let directory = Arc::new(Directory::new(&node, &config, keys.clone(), &counters, &unsent));
+        let runtime = Runtime {
+            routes: Routes::new(&node, directory.clone()),
             node,
             extension: Mutex::new(extension),
             addr,
@@ -112,12 +113,35 @@ impl Runtime {
             has_warned_of_no_listener: AtomicBool::new(false),
             publishing: Mutex::default(),
             listing: Mutex::default(),
-            absence_changed: bounded(1),
             open: Mutex::new(Some(open)),
             ended,
             started,
             started_ms,
+        };
+        for (addr, pin) in &runtime.config.clients {
+            runtime.add_client(addr, pin);
         }
+        runtime
+    }
+
+    /// Adds a service outside the cluster. Returns `false` if this service is closed.
+    pub(super) fn add_client(&self, addr: &str, pin: &Pattern) -> bool {
+        if self.stance(pin, Stance::Ordinary) == Stance::Ordinary {
+            self.routes.count_private(pin, Private::Action, 1);
+        }
+        self.directory.add_client(addr, pin)
+    }
+
+    /// Returns the stance of an action, which the settings can declare as well as the application.
+    pub(super) fn stance(&self, pattern: &Pattern, declared: Stance) -> Stance {
+        if self.config.fallbacks.contains(pattern) { Stance::Fallback } else { declared }
+    }
+
+    /// Returns the patterns that a local action goes by, here and on other members.
+    pub(super) fn names_of(&self, own: &Pattern) -> Vec<Pattern> {
+        let mut names = self.offered_as(own);
+        names.push(own.clone());
+        names
     }
 
     /// Returns the address at which other nodes call this service.
@@ -134,7 +158,7 @@ impl Runtime {
     pub(super) fn wait_joined(&self, timeout: Duration) -> Result<(), Error> {
         if !self.joined.load(Ordering::SeqCst) {
             self.node.wait_joined(timeout)?;
-            self.directory.refresh_all(&self.node);
+            self.routes.refresh_all();
             self.joined.store(true, Ordering::SeqCst);
         }
         Ok(())
@@ -181,7 +205,6 @@ impl Runtime {
             // This fails only if the node has stopped, which withdraws the actions as well.
             let _ = extension.delete();
         }
-        self.directory.set_own(None, Vec::new());
     }
 
     pub(super) fn inboxes(&self) -> Vec<Arc<Queue>> {
@@ -204,37 +227,6 @@ impl Runtime {
         self.inboxes()
             .iter()
             .any(|it| it.is_read_by(worker) && it.has_calls_except(&target.pattern))
-    }
-
-    /// Returns the absence that follows the stop of a worker.
-    pub(super) fn absence_after_stop(&self) -> Absence {
-        Absence::after_stop(sync::now() + self.config.absence_time)
-    }
-
-    /// Returns the absence that follows a withdrawal, which may be part of a stop or a crash.
-    pub(super) fn unless_stopping(&self, withdrawal: Absence) -> Absence {
-        let is_stop = self.is_stopping() || sync::thread::panicking();
-        if is_stop { self.absence_after_stop() } else { withdrawal }
-    }
-
-    /// Makes the withdrawals that meet a condition part of a stop. Returns whether there were any.
-    pub(super) fn turn_into_stops(&self, condition: impl Fn(&Absence) -> bool) -> bool {
-        let stop = self.absence_after_stop();
-        let mut has_changed = false;
-        for (_, action) in self.actions.all() {
-            has_changed |= action.group().is_some_and(|it| it.replace_absence(&stop, &condition));
-        }
-        has_changed
-    }
-
-    pub(super) fn is_stopping(&self) -> bool {
-        self.work.phase() > Phase::Running || self.directory.is_closed()
-    }
-
-    pub(super) fn review_absences_soon(&self) {
-        let (changed, _) = &self.absence_changed;
-        // If the channel is full, a review is pending.
-        let _ = changed.try_send(());
     }
 
     pub(super) fn stop_lingering(&self) {
@@ -288,9 +280,14 @@ impl Runtime {
         if own.is_within(pin) {
             return Some(own);
         }
-        let serves_pin = pin.is_within(own)
-            && self.actions.find(pin, &[]).is_some_and(|best| best.pattern == *own);
-        serves_pin.then_some(pin)
+        if !pin.is_within(own) {
+            return None;
+        }
+        let best = self.actions.find(pin, &[]).filter(|best| best.pattern == *own)?;
+        // The action that the pin used to call keeps its place.
+        let expected = self.directory.expected_for(pin, |expected| expected.by_member);
+        let is_hidden = expected.first().is_some_and(|it| precedence(it, own).is_lt());
+        (!is_hidden || !best.action.kinds().has_ordinary).then_some(pin)
     }
 
     /// Returns the error for calls that this service has no capacity for.

@@ -19,8 +19,11 @@ pub const SERVICE: &[Field<ServiceConfig>] = setting_fields! {
         "Accept unencrypted calls at this TCP address, even if encryption is on. This is for \
          callers outside the cluster, such as Seneca services. Prefer an address that only \
          this host can reach.";
-    "pin", PINS => pins,
+    "pin", PATTERNS => pins,
         "Accept only remote calls that match this pattern, such as role:api.";
+    "fallback", PATTERNS => fallbacks,
+        "Let the action with exactly this pattern take the calls of more specific patterns that \
+         have no provider.";
     "client", CLIENTS => clients,
         "Send matching calls to a service outside the cluster, such as a Seneca service.";
     "service.timeout", DURATION => timeout,
@@ -41,10 +44,10 @@ pub const SERVICE: &[Field<ServiceConfig>] = setting_fields! {
         "The timeout for opening a connection, 1ms to 1min.";
 };
 
-const PINS: Syntax<Vec<Pattern>> = Syntax {
+const PATTERNS: Syntax<Vec<Pattern>> = Syntax {
     form: "PATTERN",
-    parse: |pins, text| {
-        pins.push(pattern(text)?);
+    parse: |patterns, text| {
+        patterns.push(pattern(text)?);
         Ok(())
     },
     show: |_| None,

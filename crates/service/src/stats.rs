@@ -43,6 +43,9 @@ pub struct ServiceStats {
     pub request_time: Latency,
     /// The number of calls currently waiting for a thread, including local calls.
     pub queue: usize,
+    /// The number of patterns that hide one of this member's actions, but that it hasn't been able
+    /// to [record](crate::Service::retire) yet.
+    pub unrecorded_patterns: usize,
     /// The number of open incoming connections.
     pub connections: usize,
     /// The number of refused messages, connections and published patterns, by reason.

@@ -333,7 +333,7 @@ impl Session {
             Request::Join(join) => answer::join(join),
             Request::WaitJoined(wait) => answer::wait_joined(wait),
             Request::Services(query) => query.answer(agent)?,
-            Request::Retire(query) => query.answer(agent)?,
+            Request::Retire(retire) => answer::retire(retire),
             Request::Stats => Outcome::Reply(answer::stats(agent)),
             Request::Health => Outcome::Reply(answer::health(agent)),
             Request::Metrics => Outcome::Reply(answer::metrics(agent)),
@@ -344,6 +344,7 @@ impl Session {
             }
             Request::WaitFor(wait) => answer::wait_for(wait),
             Request::Serve(serve) => Outcome::Reply(self.offers.serve(serve)?),
+            Request::Private(private) => Outcome::Reply(self.offers.add_private(private)?),
             Request::Withdraw(withdraw) => self.offers.withdraw(withdraw),
             Request::Reply(reply) => Outcome::Reply(self.offers.reply(reply)?),
             Request::Announce(announce) => {

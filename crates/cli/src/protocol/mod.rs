@@ -174,12 +174,18 @@ pub enum Reply {
         services: Vec<ServiceLine>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         absent: Vec<grapevine_service::Pattern>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        retired: Vec<grapevine_service::Pattern>,
+    },
+    /// The private actions that the agent's settings make fallbacks.
+    Fallbacks {
+        fallbacks: Vec<grapevine_service::Pattern>,
     },
     /// The agent has left, but has dropped calls or messages.
     Left {
         dropped: bool,
     },
-    /// Whether the pattern was offered or absent.
+    /// An unknown pattern is an error, so `known` is always true.
     Retired {
         known: bool,
     },

@@ -4,9 +4,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::actions::absence::Absence;
 use crate::actions::queue::{IfFull, Queue, gone_before};
-use crate::actions::{Delivery, Presence, encode};
+use crate::actions::{Delivery, Kinds, Presence, Stance, encode};
 use crate::error::{ActError, Failure};
 use crate::lock::{Condvar, Mutex};
 use crate::outliers::{self, Health, Verdict};
@@ -20,6 +19,7 @@ pub(crate) struct Worker {
     /// How long the inbox has to answer a call.
     timeout: Option<Duration>,
     health: Arc<Health>,
+    stance: Stance,
 }
 
 impl Worker {
@@ -67,46 +67,47 @@ struct State {
     /// Until this time, the pattern stays on offer even if the group is empty. It is set only while
     /// a timer thread is waiting to remove the pattern.
     lingers_until: Option<Instant>,
-    /// Set when the last inbox leaves. It only affects calls once the group no longer lingers.
-    absence: Option<Absence>,
+    /// What the last inbox was, and so the next one is expected to be.
+    last_kinds: Kinds,
 }
 
 /// How an inbox leaves a group.
+#[derive(Clone, Copy)]
 pub(crate) struct Departure {
     pub(crate) linger: Duration,
     pub(crate) keep: Keep,
-    /// What follows if it was the last one. `None` retires the pattern.
-    pub(crate) absence: Option<Absence>,
+}
+
+impl Departure {
+    pub(crate) const AT_ONCE: Departure = Departure { linger: Duration::ZERO, keep: Keep::Nothing };
 }
 
 impl Group {
-    /// Creates a group without inboxes, which keeps the place of a handler that was removed.
-    pub(crate) fn absent(absence: Absence) -> Group {
-        let state = State { absence: Some(absence), ..State::default() };
-        Group { state: Mutex::new(state), changed: Condvar::new() }
-    }
-
-    pub(crate) fn add(&self, queue: &Arc<Queue>, timeout: Option<Duration>) {
+    pub(crate) fn add(&self, queue: &Arc<Queue>, timeout: Option<Duration>, stance: Stance) {
         let mut state = self.state.lock();
         state.remove(queue);
-        state.workers.push(Worker { queue: queue.clone(), timeout, health: Arc::default() });
-        state.absence = None;
+        state.workers.push(Worker {
+            queue: queue.clone(),
+            timeout,
+            health: Arc::default(),
+            stance,
+        });
         self.changed.notify_all();
     }
 
     /// Removes an inbox, and returns whether the caller must start a timer thread for `linger`.
     pub(crate) fn remove(&self, queue: &Arc<Queue>, departure: Departure) -> bool {
-        let Departure { linger, keep, absence } = departure;
+        let Departure { linger, keep } = departure;
         let mut state = self.state.lock();
         let place = state.workers.iter().position(|worker| Arc::ptr_eq(&worker.queue, queue));
         let removed = place.map(|place| state.workers.remove(place));
         let was_serving = removed.is_some();
+        if let Some(worker) = &removed {
+            state.last_kinds = worker.stance.into();
+        }
         match keep {
             Keep::Nothing => state.remove(queue),
             Keep::OwnCalls => state.draining.extend(removed),
-        }
-        if was_serving && state.workers.is_empty() {
-            state.absence = absence;
         }
         if linger.is_zero() || !was_serving {
             return false;
@@ -128,34 +129,23 @@ impl Group {
         Some(left)
     }
 
+    pub(crate) fn is_lingering(&self) -> bool {
+        self.state.lock().lingers_until.is_some()
+    }
+
     /// Refuses the calls that are waiting for an inbox.
     pub(crate) fn stop_lingering(&self) {
         self.state.lock().lingers_until = None;
         self.changed.notify_all();
     }
 
-    pub(crate) fn absence(&self) -> Option<Absence> {
-        self.state.lock().absence.clone()
-    }
-
-    /// Replaces an absence that meets a condition. Returns whether there was one.
-    pub(crate) fn replace_absence(&self, new: &Absence, is_old: impl Fn(&Absence) -> bool) -> bool {
-        let mut state = self.state.lock();
-        let Some(old) = state.absence.as_mut().filter(|old| is_old(old)) else { return false };
-        *old = new.clone();
-        true
-    }
-
-    pub(crate) fn take_absence(&self) -> Option<Absence> {
-        self.state.lock().absence.take()
-    }
-
-    pub(crate) fn take_ended_absence(&self, now: Instant, is_draining: bool) -> Option<Absence> {
-        self.state.lock().absence.take_if(|absence| absence.has_ended(now, is_draining))
-    }
-
-    pub(crate) fn is_served_by(&self, queue: &Arc<Queue>) -> bool {
-        self.state.lock().workers.iter().any(|worker| Arc::ptr_eq(&worker.queue, queue))
+    /// Returns no kinds once the pattern is no longer on offer.
+    pub(crate) fn kinds(&self) -> Kinds {
+        let state = self.state.lock();
+        if state.workers.is_empty() && state.is_offered() {
+            return state.last_kinds;
+        }
+        state.workers.iter().map(|worker| worker.stance.into()).collect()
     }
 
     /// Whether there is no inbox, not even a draining one, and none is expected.
@@ -170,11 +160,7 @@ impl Group {
         if !state.is_vacant_for(caller) {
             return Some(Presence::Served);
         }
-        if state.is_offered() {
-            return Some(Presence::Vacant);
-        }
-        let is_withdrawal = state.absence.as_ref()?.is_withdrawal();
-        Some(if is_withdrawal { Presence::Withdrawing } else { Presence::Absent })
+        state.is_offered().then_some(Presence::Vacant)
     }
 
     /// Whether no inbox could take this caller's call at the moment.
@@ -187,13 +173,14 @@ impl Group {
     }
 
     /// Gives a call to the least busy inbox, moving on to the next if that inbox doesn't run it.
-    pub(crate) fn handle(&self, delivery: &mut Delivery<'_>) -> Outcome {
+    /// Only the inboxes with at least this stance count.
+    pub(crate) fn handle(&self, delivery: &mut Delivery<'_>, least: Stance) -> Outcome {
         let mut tried = Vec::new();
         let mut refusal = None;
         // The calls that wait here for the next inbox all reach it at once, and can't go elsewhere.
         let has_to_wait = !delivery.context.is_routed() && self.is_vacant_for(delivery.caller);
         let if_full = if has_to_wait { IfFull::Accept } else { IfFull::Refuse };
-        while let Some(worker) = self.next(&tried, delivery)? {
+        while let Some(worker) = self.next(&tried, least, delivery)? {
             let begun = sync::now();
             let outcome = worker.handle(delivery, if_full);
             self.record(&worker, &outcome, begun, delivery);
@@ -219,7 +206,12 @@ impl Group {
 
     /// Returns the least busy inbox that was not tried yet, or else a draining inbox of the caller.
     /// If there is neither but the group lingers, a call that can't go elsewhere waits for one.
-    fn next(&self, tried: &[Worker], call: &Delivery<'_>) -> Result<Option<Worker>, ActError> {
+    fn next(
+        &self,
+        tried: &[Worker],
+        least: Stance,
+        call: &Delivery<'_>,
+    ) -> Result<Option<Worker>, ActError> {
         let mut state = self.state.lock();
         while state.is_vacant_for(call.caller) {
             if call.context.is_routed() {
@@ -234,11 +226,11 @@ impl Group {
             call.context.without_worker(|| self.wait_for_change(left));
             state = self.state.lock();
         }
-        let mut untried: Vec<&Worker> =
-            state.workers.iter().filter(|worker| !tried.contains(worker)).collect();
+        let is_eligible = |worker: &&Worker| worker.stance >= least && !tried.contains(worker);
+        let mut untried: Vec<&Worker> = state.workers.iter().filter(is_eligible).collect();
         outliers::remove_ejected(&mut untried, |worker| &worker.health, sync::now());
         let Some(worker) = untried.into_iter().min_by_key(|it| it.queue.len()).cloned() else {
-            return Ok(state.draining_of(call.caller).find(|it| !tried.contains(it)).cloned());
+            return Ok(state.draining_of(call.caller).find(is_eligible).cloned());
         };
         // Move it to the end, so that equally busy inboxes take turns.
         state.remove(&worker.queue);

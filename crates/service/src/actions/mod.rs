@@ -1,6 +1,5 @@
 //! The registered actions, and how their handlers run.
 
-pub(crate) mod absence;
 pub(crate) mod group;
 pub(crate) mod queue;
 
@@ -41,13 +40,11 @@ pub(crate) struct Action {
     pub(crate) parsed_bytes: fn(&str) -> usize,
     /// The outcomes of recent local calls to this action.
     pub(crate) record: Record,
-    /// Until this time, the pattern won't become absent, because an operator has retired it.
-    retiring_until: Mutex<Option<Instant>>,
 }
 
 enum Kind {
     /// A handler with its argument and result types erased.
-    Handler(Box<dyn Fn(Delivery<'_>) -> Outcome + Send + Sync>),
+    Handler(Box<dyn Fn(Delivery<'_>) -> Outcome + Send + Sync>, Stance),
     Inboxes(Arc<Group>),
 }
 
@@ -57,10 +54,43 @@ pub(crate) enum Presence {
     Served,
     /// It has no inbox, but is still on offer because a new one is expected.
     Vacant,
-    /// Its last worker has stopped, so it only keeps less specific actions from running.
-    Absent,
-    /// It is absent until it is clear whether its withdrawal is part of a stop.
-    Withdrawing,
+}
+
+/// Which calls a handler or an inbox may get. Not public API.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stance {
+    /// Those that it is the best match for.
+    Ordinary,
+    /// Also those of more specific patterns that have no provider.
+    Fallback,
+}
+
+/// The stances among the providers of a pattern.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Kinds {
+    pub(crate) has_ordinary: bool,
+    pub(crate) has_fallback: bool,
+}
+
+impl Kinds {
+    pub(crate) fn has_any(self) -> bool {
+        self.has_ordinary || self.has_fallback
+    }
+}
+
+impl From<Stance> for Kinds {
+    fn from(stance: Stance) -> Kinds {
+        Kinds { has_ordinary: stance == Stance::Ordinary, has_fallback: stance == Stance::Fallback }
+    }
+}
+
+impl FromIterator<Kinds> for Kinds {
+    fn from_iter<I: IntoIterator<Item = Kinds>>(all: I) -> Kinds {
+        all.into_iter().fold(Kinds::default(), |sum, kinds| Kinds {
+            has_ordinary: sum.has_ordinary || kinds.has_ordinary,
+            has_fallback: sum.has_fallback || kinds.has_fallback,
+        })
+    }
 }
 
 /// The receiver of a call.
@@ -70,6 +100,8 @@ pub(crate) struct Target {
     pub(crate) action: Arc<Action>,
     /// What the action was to the caller when it was found.
     pub(crate) presence: Presence,
+    /// What an inbox has to be to get the call.
+    least: Stance,
     /// For a call to all, the inbox that has to get it.
     worker: Option<Worker>,
 }
@@ -111,6 +143,7 @@ impl Action {
     pub(crate) fn with_handler<P, M, R>(
         gate: impl Fn(&PendingCall<'_>) -> Result<P, Failure> + Send + Sync + 'static,
         handler: impl Fn(P, M) -> Result<R, Failure> + Send + Sync + 'static,
+        stance: Stance,
         work: Arc<Work>,
         pools: &Pools,
         config: &ServiceConfig,
@@ -128,7 +161,7 @@ impl Action {
             (delivery.on_accepted)();
             encode(&handler(permit, message).map_err(Failure::into_error)?)
         };
-        Action::new(Kind::Handler(Box::new(handler)), parsed_bytes::<M>, pools, config)
+        Action::new(Kind::Handler(Box::new(handler), stance), parsed_bytes::<M>, pools, config)
     }
 
     pub(crate) fn with_inboxes(
@@ -147,42 +180,31 @@ impl Action {
     ) -> Arc<Action> {
         let pool = pools.add(config);
         let waiters = pools.add(config);
-        Arc::new(Action {
-            kind,
-            pool,
-            waiters,
-            parsed_bytes,
-            record: Record::default(),
-            retiring_until: Mutex::default(),
-        })
+        Arc::new(Action { kind, pool, waiters, parsed_bytes, record: Record::default() })
     }
 
     pub(crate) fn group(&self) -> Option<&Arc<Group>> {
         match &self.kind {
-            Kind::Handler(_) => None,
+            Kind::Handler(..) => None,
             Kind::Inboxes(group) => Some(group),
         }
     }
 
-    pub(crate) fn is_absent(&self) -> bool {
-        matches!(self.presence_for(None), Some(Presence::Absent | Presence::Withdrawing))
+    pub(crate) fn kinds(&self) -> Kinds {
+        match &self.kind {
+            Kind::Handler(_, stance) => (*stance).into(),
+            Kind::Inboxes(group) => group.kinds(),
+        }
+    }
+
+    /// Whether a client of the agent serves it.
+    pub(crate) fn has_worker(&self) -> bool {
+        self.group().is_some_and(|group| group.workers().iter().any(|it| it.id().is_some()))
     }
 
     /// Whether the action has neither a handler nor an inbox, and isn't lingering.
     pub(crate) fn is_unused(&self) -> bool {
         self.group().is_some_and(|group| group.is_unused())
-    }
-
-    pub(crate) fn is_retiring(&self) -> bool {
-        self.retiring_until().is_some()
-    }
-
-    pub(crate) fn retiring_until(&self) -> Option<Instant> {
-        *self.retiring_until.lock()
-    }
-
-    pub(crate) fn set_retiring_until(&self, until: Option<Instant>) {
-        *self.retiring_until.lock() = until;
     }
 
     /// An action whose inboxes are all draining can only be called by their own workers.
@@ -204,16 +226,17 @@ impl Target {
         self.presence == Presence::Vacant
     }
 
-    pub(crate) fn is_absent(&self) -> bool {
-        matches!(self.presence, Presence::Absent | Presence::Withdrawing)
+    /// Returns the part of the action that is a fallback, if any.
+    pub(crate) fn as_fallback(&self) -> Option<Target> {
+        self.action.kinds().has_fallback.then(|| Target { least: Stance::Fallback, ..self.clone() })
     }
 
     /// Runs the handler, or waits for an inbox to answer. A panic is returned as an error.
     pub(crate) fn run(&self, mut delivery: Delivery<'_>) -> Outcome {
         let handler = match (&self.action.kind, &self.worker) {
-            (Kind::Handler(handler), _) => handler,
+            (Kind::Handler(handler, _), _) => handler,
             (Kind::Inboxes(_), Some(worker)) => return worker.handle_for_all(&mut delivery),
-            (Kind::Inboxes(group), None) => return group.handle(&mut delivery),
+            (Kind::Inboxes(group), None) => return group.handle(&mut delivery, self.least),
         };
         let context = delivery.context;
         match context.run(|| threads::caught(|| handler(delivery))) {
@@ -263,8 +286,8 @@ impl Actions {
         self.matcher.lock().remove(pattern)
     }
 
-    /// Returns the actions that accept a message, the most specific first. They include absent
-    /// ones, and those that only draining inboxes of `caller` serve.
+    /// Returns the actions that accept a message, the most specific first. They include those
+    /// that only draining inboxes of `caller` serve.
     pub(crate) fn matching(&self, caller: Option<u64>, message: &impl Compared) -> Vec<Target> {
         let mut targets = Vec::new();
         for (pattern, action) in self.matcher.lock().matching(message) {
@@ -273,6 +296,7 @@ impl Actions {
                     pattern: pattern.clone(),
                     action: action.clone(),
                     presence,
+                    least: Stance::Ordinary,
                     worker: None,
                 });
             }
@@ -311,10 +335,10 @@ impl Actions {
         let mut targets = Vec::new();
         let mut best_by_worker = BTreeMap::new();
         let ranked = self.ranked(None, message, passed);
-        let open = ranked.filter(|target| !target.is_absent() && is_open(&target.pattern));
+        let open = ranked.filter(|target| is_open(&target.pattern));
         for Target { pattern, action, .. } in open {
             let workers = match &action.kind {
-                Kind::Handler(_) => vec![None],
+                Kind::Handler(..) => vec![None],
                 Kind::Inboxes(group) => group.workers().into_iter().map(Some).collect(),
             };
             for worker in workers {
@@ -325,6 +349,7 @@ impl Actions {
                         pattern,
                         action: action.clone(),
                         presence: Presence::Served,
+                        least: Stance::Ordinary,
                         worker,
                     });
                 }
@@ -344,26 +369,9 @@ impl Actions {
         self.matcher.lock().get_mut(pattern).cloned()
     }
 
-    pub(crate) fn all(&self) -> Vec<(Pattern, Arc<Action>)> {
-        self.matcher.lock().iter().map(|(pattern, it)| (pattern.clone(), it.clone())).collect()
-    }
-
-    /// Removes the actions that are neither used nor absent, and returns their patterns.
-    pub(crate) fn remove_unused(&self) -> Vec<Pattern> {
-        let mut matcher = self.matcher.lock();
-        let unused = matcher.iter().filter(|(_, action)| action.is_unused() && !action.is_absent());
-        let patterns = Vec::from_iter(unused.map(|(pattern, _)| pattern.clone()));
-        for pattern in &patterns {
-            matcher.remove(pattern);
-        }
-        patterns
-    }
-
     /// Returns the patterns that are offered to every caller.
     pub(crate) fn patterns(&self) -> Vec<Pattern> {
-        self.patterns_where(|action| {
-            matches!(action.presence_for(None), Some(Presence::Served | Presence::Vacant))
-        })
+        self.patterns_where(|action| action.presence_for(None).is_some())
     }
 
     /// Returns the sorted patterns of the actions that meet a condition.

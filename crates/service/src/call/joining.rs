@@ -24,11 +24,11 @@ impl Attempt {
         let runtime = &self.runtime;
         while let Some(problem) = runtime.why_not_joined() {
             let version = runtime.directory.version();
-            let has_fallback = self.has_fallback(fields);
-            if has_fallback && self.to.is_some() {
+            let has_action = self.has_action(fields);
+            if has_action && self.to.is_some() {
                 return Ok(());
             }
-            if has_fallback && runtime.node.is_join_overdue() {
+            if has_action && runtime.node.is_join_overdue() {
                 log_limited!(
                     Level::Warn,
                     (),
@@ -37,13 +37,13 @@ impl Attempt {
                 );
                 return Ok(());
             }
-            let is_for_handler = has_fallback && self.context.is_some() && !runtime.is_closed();
+            let is_for_handler = has_action && self.context.is_some() && !runtime.is_closed();
             if runtime.work.phase() >= Phase::Finishing && !is_for_handler {
                 return Err(ActError::Stopped);
             }
             let time_left = self.deadline.saturating_duration_since(sync::now());
             let waited = self.timeout.saturating_sub(time_left);
-            let pause = if has_fallback { POLL } else { JOIN_TIMEOUT.saturating_sub(waited) };
+            let pause = if has_action { POLL } else { JOIN_TIMEOUT.saturating_sub(waited) };
             if time_left.is_zero() || pause.is_zero() {
                 return Err(ActError::NotJoined { problem: problem.to_string() });
             }
@@ -56,7 +56,7 @@ impl Attempt {
     }
 
     /// Whether the call could go to an action that is already known.
-    fn has_fallback(&self, fields: &Fields<'_>) -> bool {
+    fn has_action(&self, fields: &Fields<'_>) -> bool {
         let is_prior = !self.metadata.passed_here.is_empty();
         let is_peer = |name| self.runtime.node.member(name).is_none_or(|member| !member.is_self);
         let is_for_peer = self.to.as_ref().is_some_and(is_peer);

@@ -1,18 +1,17 @@
 //! Chooses the pattern for a call, among the local and the remote actions together.
 
-use std::cmp::Ordering;
-
 use grapevine_cluster::Name;
 
-use crate::actions::{Presence, Target};
+use crate::actions::{Presence, Stance, Target};
 use crate::call::attempt::Attempt;
-use crate::client::directory::{Offer, Offers};
+use crate::client::directory::{Expected, Match, Offer, Offers};
 use crate::fields::Fields;
 use crate::outliers::Record;
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::{Scope, precedence};
 use crate::runtime::Runtime;
+use crate::seneca::Choice;
 
 /// The most specific pattern for a message, and everyone who offers it. If nobody does, it is
 /// absent.
@@ -20,10 +19,8 @@ pub(crate) struct Route {
     pub(super) pattern: Pattern,
     pub(super) own: Option<Target>,
     offers: Option<Offers>,
-    /// Whether the local action is [`Presence::Withdrawing`].
-    is_withdrawing_here: bool,
-    /// Whether other patterns may match the message too.
-    pub(super) has_alternatives: bool,
+    /// Whether the call belongs to a more specific pattern that has no provider.
+    as_fallback: bool,
 }
 
 /// What limits the choice of a pattern.
@@ -39,15 +36,20 @@ pub(crate) struct Search<'a> {
 }
 
 impl Route {
-    fn local((pattern, own): (Pattern, Target)) -> Route {
-        let is_withdrawing_here = own.presence == Presence::Withdrawing;
-        let own = Some(own).filter(|own| !own.is_absent());
-        Route { pattern, own, offers: None, is_withdrawing_here, has_alternatives: true }
+    fn new(pattern: Pattern, own: Option<Target>, offers: Option<Offers>) -> Route {
+        Route { pattern, own, offers, as_fallback: false }
     }
 
-    fn remote((pattern, offers): (Pattern, Offers)) -> Route {
-        let offers = Some(offers);
-        Route { pattern, own: None, offers, is_withdrawing_here: false, has_alternatives: true }
+    /// Leaves out the providers that aren't fallbacks.
+    fn into_fallback(self) -> Route {
+        let offers = self.offers().iter().filter(|offer| offer.stance == Stance::Fallback);
+        let offers = Some(Vec::from_iter(offers.cloned()).into());
+        let own = self.own.as_ref().and_then(Target::as_fallback);
+        Route { pattern: self.pattern, own, offers, as_fallback: true }
+    }
+
+    pub(super) fn choice(&self, unless_joining: bool) -> Choice<'_> {
+        Choice { pattern: &self.pattern, unless_joining, as_fallback: self.as_fallback }
     }
 
     pub(crate) fn is_absent(&self) -> bool {
@@ -92,39 +94,49 @@ impl<'a> Search<'a> {
     /// Returns `None` if no pattern matches the message.
     pub(crate) fn best_route(&self, fields: &impl Compared) -> Option<Route> {
         let Search { passed, passed_here, .. } = self;
-        let remote = self.runtime.directory.matching(fields);
+        let mut remote = self.runtime.directory.matching(fields);
+        let here = self.runtime.actions.matching(self.caller, fields);
+        let is_public = |it: &Match| it.offers.is_some() || it.expected.by_cluster;
         // All members must agree on a key's provider, so they can't consider private actions.
-        let needs_offer = self.is_sharded && remote.iter().any(|(it, _)| !passed.contains(it));
+        let needs_offer = self.is_sharded
+            && remote.iter().any(|it| is_public(it) && !passed.contains(&it.pattern));
+        // An expected pattern isn't absent if this member has it.
+        let is_here = |it: &Match| here.iter().any(|own| own.pattern == it.pattern);
+        remote.retain(|it| it.offers.is_some() || !is_here(it) && (is_public(it) || !needs_offer));
         let mut local = Vec::new();
-        for own in self.runtime.actions.matching(self.caller, fields) {
+        for own in here {
             match self.offered_as(&own.pattern, fields) {
                 Some(offered) => local.push((offered, own)),
                 None if needs_offer => {}
                 None => local.push((own.pattern.clone(), own)),
             }
         }
-        // A caller with a router of its own has patterns that aren't known here.
-        let has_alternatives = local.len() + remote.len() > 1 || self.at_least.is_some();
-        let patterns = local.iter().map(|(it, _)| it).chain(remote.iter().map(|(it, _)| it));
+        let patterns = local.iter().map(|(it, _)| it).chain(remote.iter().map(|it| &it.pattern));
         let scope = Scope::new(fields, patterns);
-        let is_skipped = |own| passed.contains(own) || passed_here.contains(own);
-        let local = local
-            .iter()
-            .filter(|(offered, _)| self.may_answer(offered))
-            .find(|(_, own)| scope.includes(&own.pattern) && !is_skipped(&own.pattern));
-        let remote = remote
+        let is_skipped = |own: &Pattern| passed.contains(own) || passed_here.contains(own);
+        let mut local = local
             .into_iter()
-            .filter(|(it, _)| self.may_answer(it))
-            .find(|(it, _)| scope.includes(it) && !passed.contains(it));
-        let route = match (local.cloned().map(Route::local), remote.map(Route::remote)) {
-            (Some(local), Some(remote)) => match precedence(&local.pattern, &remote.pattern) {
-                Ordering::Less => local,
-                Ordering::Equal => Route { offers: remote.offers, ..local },
-                Ordering::Greater => remote,
-            },
-            (local, remote) => local.or(remote)?,
-        };
-        Some(Route { has_alternatives, ..route })
+            .filter(|(offered, _)| self.may_answer(offered))
+            .filter(|(_, own)| scope.includes(&own.pattern) && !is_skipped(&own.pattern))
+            .peekable();
+        let mut remote = remote
+            .into_iter()
+            .filter(|it| self.may_answer(&it.pattern))
+            .filter(|it| scope.includes(&it.pattern) && !passed.contains(&it.pattern))
+            .peekable();
+        choose(std::iter::from_fn(|| {
+            let is_first = |(own, _): &(Pattern, Target)| {
+                remote.peek().is_none_or(|it| precedence(own, &it.pattern).is_le())
+            };
+            Some(match local.next_if(is_first) {
+                Some((pattern, own)) => {
+                    let offers =
+                        remote.next_if(|it| it.pattern == pattern).and_then(|it| it.offers);
+                    Route::new(pattern, Some(own), offers)
+                }
+                None => remote.next().map(|it| Route::new(it.pattern, None, it.offers))?,
+            })
+        }))
     }
 
     /// A caller that has chosen a pattern may also have checked it, as a gateway's allow list does.
@@ -149,8 +161,17 @@ impl Attempt {
         let search = self.search();
         match &self.to {
             Some(name) => self.route_to(name, fields).filter(|it| search.may_answer(&it.pattern)),
-            None => search.best_route(fields),
+            None => search.best_route(fields).map(|route| self.restrict(route)),
         }
+    }
+
+    /// Applies the options of a caller that has a router of its own.
+    fn restrict(&self, route: Route) -> Route {
+        let route = if self.as_fallback { route.into_fallback() } else { route };
+        if self.has_fallback && route.serving() == 0 {
+            return Route::new(route.pattern, None, None);
+        }
+        route
     }
 
     pub(super) fn search(&self) -> Search<'_> {
@@ -170,11 +191,6 @@ impl Attempt {
         [self.metadata.passed.as_slice(), self.metadata.passed_here.as_slice()].concat()
     }
 
-    /// Whether an absent route is about to be retired, unless its last provider stops.
-    pub(super) fn is_withdrawing(&self, route: &Route) -> bool {
-        route.is_withdrawing_here || self.runtime.directory.is_withdrawing(&route.pattern)
-    }
-
     /// Considers only the member with this name. The call has nowhere else to go, so it ignores
     /// ejection, and waits at that member if the pattern is vacant.
     fn route_to(&self, name: &Name, fields: &Fields<'_>) -> Option<Route> {
@@ -184,28 +200,90 @@ impl Attempt {
             None => runtime.node.member(name.clone())?.peer,
         };
         if peer == runtime.node.addr() {
-            let mut own =
-                runtime.actions.ranked(self.caller, fields, &self.skipped_here()).next()?;
-            if own.is_vacant() {
-                own.presence = Presence::Served;
-            }
-            return Some(Route::local((own.pattern.clone(), own)));
+            let skipped = self.skipped_here();
+            let ranked = runtime.actions.ranked(self.caller, fields, &skipped);
+            return Some(match best_here(runtime, ranked, fields, &skipped, |_| true)? {
+                Ok(mut own) => {
+                    own.presence = Presence::Served;
+                    Route::new(own.pattern.clone(), Some(own), None)
+                }
+                Err(absent) => Route::new(absent, None, None),
+            });
         }
         // The directory may still list the previous member at this address.
         let is_named = |offer: &&Offer| {
             let provider = &offer.provider;
             provider.peer == Some(peer) && (name.as_addr().is_some() || provider.name == *name)
         };
+        let passed = &self.metadata.passed;
         let matching = runtime.directory.matching(fields).into_iter();
-        matching.filter(|(it, _)| !self.metadata.passed.contains(it)).find_map(
-            |(pattern, offers)| {
-                if offers.is_empty() && runtime.directory.is_absent_from(&pattern, name) {
-                    return Some(Route::remote((pattern, offers)));
-                }
-                let provider = offers.iter().find(is_named)?.provider.clone();
-                let offer = Offer { provider, record: Record::default(), is_vacant: false };
-                Some(Route::remote((pattern, vec![offer].into())))
-            },
-        )
+        let (pattern, offer) =
+            matching.filter(|it| !passed.contains(&it.pattern)).find_map(|it| {
+                let offer = it.offers?.iter().find(is_named)?.clone();
+                Some((it.pattern, Offer { record: Record::default(), is_vacant: false, ..offer }))
+            })?;
+        // The provider checks this too, but it may still be joining.
+        if offer.stance == Stance::Ordinary
+            && let Some(absent) = hiding(runtime, &pattern, fields, passed, |it| it.by_cluster)
+        {
+            return Some(Route::new(absent, None, None));
+        }
+        Some(Route::new(pattern, None, Some(vec![offer].into())))
     }
+}
+
+/// Returns the first of these routes, or if that has no handler, the fallback that comes next.
+fn choose(mut ranked: impl Iterator<Item = Route>) -> Option<Route> {
+    let mut best = ranked.next()?;
+    if best.serving() > 0 {
+        return Some(best);
+    }
+    for fallback in ranked.filter(|route| !route.is_absent()).map(Route::into_fallback) {
+        if fallback.is_absent() {
+            // A call never skips an action.
+            break;
+        }
+        if fallback.serving() > 0 {
+            return Some(fallback);
+        }
+        if best.is_absent() {
+            best = fallback;
+        }
+    }
+    Some(best)
+}
+
+/// Chooses among this member's `ranked` actions, for a call that can't go elsewhere. The error is a
+/// better pattern that it lacks. Only the expected patterns that meet the condition count.
+pub(crate) fn best_here(
+    runtime: &Runtime,
+    ranked: impl Iterator<Item = Target>,
+    message: &impl Compared,
+    passed: &[Pattern],
+    condition: fn(Expected) -> bool,
+) -> Option<Result<Target, Pattern>> {
+    let mut ranked = ranked.peekable();
+    let absent = hiding(runtime, &ranked.peek()?.pattern, message, passed, condition);
+    let absent = absent.map(|pattern| Route::new(pattern, None, None));
+    let own = ranked.map(|own| Route::new(own.pattern.clone(), Some(own), None));
+    let route = choose(absent.into_iter().chain(own))?;
+    Some(route.own.ok_or(route.pattern))
+}
+
+/// Returns the expected pattern, if any, that should get a message instead of the pattern `own`.
+pub(crate) fn hiding(
+    runtime: &Runtime,
+    own: &Pattern,
+    message: &impl Compared,
+    passed: &[Pattern],
+    condition: fn(Expected) -> bool,
+) -> Option<Pattern> {
+    let expected = runtime.directory.expected_for(message, condition);
+    if expected.is_empty() {
+        return None;
+    }
+    let scope = Scope::new(message, expected.iter().chain([own]));
+    let pins = runtime.offered_as(own);
+    let better = expected.iter().filter(|it| precedence(it, own).is_lt() && scope.includes(it));
+    better.cloned().find(|it| !passed.contains(it) && !pins.contains(it))
 }

@@ -24,21 +24,9 @@ pub(crate) struct Advertisement {
     /// The patterns that have lost their last worker, but are expected to get another.
     #[serde(default)]
     pub(crate) vacant: Vec<String>,
-    /// Identifies this run of the service. A pattern that the same run no longer lists has been
-    /// retired, whereas the key is only deleted in a stop. Without this field, the two can't be
-    /// told apart, so the patterns never become absent.
+    /// The patterns on offer that may take the calls of more specific ones.
     #[serde(default)]
-    pub(crate) instance: Option<String>,
-    /// The patterns that the application has withdrawn, but whose withdrawal may yet turn out to be
-    /// part of a stop.
-    #[serde(default)]
-    pub(crate) withdrawing: Vec<String>,
-    /// The patterns whose last worker has stopped, and that are no longer vacant.
-    #[serde(default)]
-    pub(crate) absent: Vec<String>,
-    /// The patterns on offer that won't become absent, because an operator has retired them.
-    #[serde(default)]
-    pub(crate) retiring: Vec<String>,
+    pub(crate) fallbacks: Vec<String>,
 }
 
 /// A valid [`Advertisement`], with its patterns sorted.
@@ -47,10 +35,7 @@ pub(super) struct Advertised {
     /// These include the vacant ones.
     pub(super) patterns: Vec<Pattern>,
     pub(super) vacant: Vec<Pattern>,
-    pub(super) instance: Option<String>,
-    pub(super) withdrawing: Vec<Pattern>,
-    pub(super) absent: Vec<Pattern>,
-    pub(super) retiring: Vec<Pattern>,
+    pub(super) fallbacks: Vec<Pattern>,
 }
 
 /// Validates the actions that a node publishes.
@@ -67,15 +52,11 @@ pub(super) fn read(peer: PeerAddr, published: &Advertisement) -> Result<Advertis
     if count > PATTERNS {
         return Err(format!("{count} patterns exceed the limit of {PATTERNS}"));
     }
-    Ok(Advertised {
-        addr: addr.to_string(),
-        patterns: parse_sorted(published.patterns.iter().chain(&published.vacant))?,
-        vacant: parse_sorted(published.vacant.iter())?,
-        instance: published.instance.clone(),
-        withdrawing: parse_sorted(published.withdrawing.iter())?,
-        absent: parse_sorted(published.absent.iter())?,
-        retiring: parse_sorted(published.retiring.iter())?,
-    })
+    let patterns = parse_sorted(published.patterns.iter().chain(&published.vacant))?;
+    let mut fallbacks = parse_sorted(published.fallbacks.iter().take(PATTERNS))?;
+    fallbacks.retain(|pattern| patterns.binary_search(pattern).is_ok());
+    let vacant = parse_sorted(published.vacant.iter())?;
+    Ok(Advertised { addr: addr.to_string(), patterns, vacant, fallbacks })
 }
 
 fn parse_sorted<'a>(texts: impl Iterator<Item = &'a String>) -> Result<Vec<Pattern>, String> {

@@ -6,13 +6,10 @@ use std::time::Instant;
 
 use fastrand::Rng;
 use grapevine_cluster::support::Subscribers;
-use grapevine_cluster::{
-    Member, MemberFilter, MemberState, Name, Node, PeerAddr, Subscription, Value,
-};
+use grapevine_cluster::{Member, MemberFilter, MemberState, Node, PeerAddr, Subscription, Value};
 use log::Level;
 
-use crate::actions::absence::Ending;
-use crate::client::absences::{Absences, Ended, Fate, Origin};
+use crate::actions::{Kinds, Stance};
 use crate::client::advertisement::{Advertised, Advertisement, KEY, read};
 use crate::client::connection::{Common, Retired};
 use crate::client::events::{ServiceEvent, ServiceInfo};
@@ -24,7 +21,7 @@ use crate::net::budget::MemoryBudget;
 use crate::net::encryption::Keys;
 use crate::outliers::{self, Health, Record};
 use crate::pattern::compare::Compared;
-use crate::pattern::matcher::Matcher;
+use crate::pattern::matcher::{Matcher, precedence};
 use crate::pattern::{self, Pattern};
 use crate::stats::{Counters, ProviderStats};
 use crate::sync::{self, AtomicBool, Ordering};
@@ -43,15 +40,28 @@ struct State {
     closed: bool,
     /// Grows with every change to the remote or local actions.
     version: u64,
-    /// An absent pattern is in here too, without any offer.
     matcher: Matcher<Offers>,
     known: BTreeMap<Source, Known>,
-    absences: Absences,
-    /// The instance that each member advertises, and the patterns that it lists as absent.
-    instances: BTreeMap<PeerAddr, (String, Vec<Pattern>)>,
-    /// The patterns that this node offers.
-    own: BTreeSet<Pattern>,
+    expected: Matcher<Expected>,
     rng: Rng,
+}
+
+/// Why a pattern keeps its place without a provider; see [`crate::routes`].
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Expected {
+    pub(crate) by_cluster: bool,
+    /// It is, or was, one of this member's private patterns.
+    pub(crate) by_member: bool,
+    /// Only this member knows that the cluster should expect it.
+    pub(crate) is_unrecorded: bool,
+}
+
+/// A pattern that accepts a message.
+pub(crate) struct Match {
+    pub(crate) pattern: Pattern,
+    /// `None` if no other member offers it.
+    pub(crate) offers: Option<Offers>,
+    pub(crate) expected: Expected,
 }
 
 /// The providers of one pattern.
@@ -64,6 +74,7 @@ pub(crate) struct Offer {
     pub(crate) record: Record,
     /// See [`Advertisement::vacant`].
     pub(crate) is_vacant: bool,
+    pub(crate) stance: Stance,
 }
 
 /// The provider that gets a call.
@@ -105,8 +116,6 @@ struct Known {
     info: ServiceInfo,
     /// The vacant ones among its patterns, sorted.
     vacant: Vec<Pattern>,
-    /// See [`Advertisement::retiring`].
-    retiring: Vec<Pattern>,
     provider: Arc<Provider>,
     generation: u64,
     /// The published value, as received.
@@ -121,6 +130,21 @@ struct Seen {
 }
 
 impl Known {
+    fn stance(&self, pattern: &Pattern) -> Stance {
+        let is_fallback = self.info.fallbacks.binary_search(pattern).is_ok();
+        if is_fallback { Stance::Fallback } else { Stance::Ordinary }
+    }
+
+    /// Returns the patterns that the other version of this provider lacks, or has another stance on.
+    fn changed_in<'a>(&'a self, other: Option<&'a Known>) -> impl Iterator<Item = &'a Pattern> {
+        self.info.patterns.iter().filter(move |pattern| {
+            other.is_none_or(|other| {
+                other.info.patterns.binary_search(pattern).is_err()
+                    || other.stance(pattern) != self.stance(pattern)
+            })
+        })
+    }
+
     /// Returns why this provider is retired, now that its node has this generation.
     fn reason_to_retire(&self, generation: u64) -> Retired {
         if self.generation == generation { Retired::Withdrawn } else { Retired::Gone }
@@ -134,6 +158,7 @@ impl State {
                 provider: known.provider.clone(),
                 record: Record::default(),
                 is_vacant: known.vacant.binary_search(pattern).is_ok(),
+                stance: known.stance(pattern),
             };
             match self.matcher.get_mut(pattern) {
                 Some(offers) => Arc::make_mut(offers).push(offer),
@@ -142,62 +167,12 @@ impl State {
                 }
             }
         }
-        self.absences.remove(|pattern| known.info.patterns.binary_search(pattern).is_ok());
         self.known.insert(source, known);
     }
 
     fn without_provider(&mut self, patterns: &[Pattern]) -> Vec<Pattern> {
-        let has_none = |it: &&Pattern| self.matcher.get_mut(it).is_none_or(|it| it.is_empty());
+        let has_none = |it: &&Pattern| self.matcher.get_mut(it).is_none();
         patterns.iter().filter(has_none).cloned().collect()
-    }
-
-    /// Makes these patterns absent, unless someone offers them or they are absent already.
-    fn begin_absences(&mut self, origin: Origin, patterns: &[Pattern]) {
-        let mut lost = BTreeSet::new();
-        for pattern in patterns {
-            if self.matcher.get_mut(pattern).is_none() && !self.own.contains(pattern) {
-                self.matcher.insert(pattern.clone(), Offers::default());
-                lost.insert(pattern.clone());
-            }
-        }
-        self.absences.begin(origin, lost);
-    }
-
-    /// Begins and ends absences after a change at `peer`, which has replaced the provider `before`.
-    fn follow(
-        &mut self,
-        node: &Node,
-        peer: PeerAddr,
-        member: Option<&Member>,
-        before: Option<&Known>,
-        advertised: Option<&Advertised>,
-    ) -> Vec<Ended> {
-        let (former, listed_before) = self.instances.remove(&peer).unzip();
-        if let (Some(known), Some(instance)) = (before, former) {
-            let mut patterns = known.info.patterns.clone();
-            patterns.retain(|pattern| known.retiring.binary_search(pattern).is_err());
-            let name = known.provider.name.clone();
-            self.begin_absences(Origin { peer, name, instance }, &patterns);
-        }
-        if let (Some(member), Some(advertised)) = (member, advertised)
-            && let Some(instance) = advertised.instance.clone()
-        {
-            self.instances.insert(peer, (instance.clone(), advertised.absent.clone()));
-            // This node may never have seen them on offer. Those that were listed before may have
-            // been retired by another provider since.
-            let listed_before = listed_before.unwrap_or_default();
-            let mut patterns = advertised.absent.clone();
-            patterns.retain(|pattern| listed_before.binary_search(pattern).is_err());
-            self.begin_absences(Origin { peer, name: member.name.clone(), instance }, &patterns);
-        }
-        self.absences.review(peer, |origin| Fate::of(origin, node, member, advertised), sync::now())
-    }
-
-    /// Lets less specific actions take the calls of patterns that were absent.
-    fn release(&mut self, patterns: &[Pattern]) {
-        for pattern in patterns {
-            self.matcher.remove(pattern);
-        }
     }
 
     fn remove(&mut self, source: &Source) -> Option<Known> {
@@ -235,22 +210,16 @@ impl Directory {
             version: 0,
             matcher: Matcher::new(),
             known: BTreeMap::new(),
-            absences: Absences::new(config.absence_time),
-            instances: BTreeMap::new(),
-            own: BTreeSet::new(),
+            expected: Matcher::new(),
             rng: Rng::with_seed(sync::unpredictable()),
         };
-        let directory = Directory {
+        Directory {
             state: Mutex::new(state),
             changed: Condvar::new(),
             node: node.clone(),
             subscribers: Arc::default(),
             common: Arc::new(common),
-        };
-        for (addr, pin) in &config.clients {
-            directory.add_client(addr, pin);
         }
-        directory
     }
 
     /// Adds a service outside the cluster, for messages that match `pin`. Returns `false` if the
@@ -267,41 +236,34 @@ impl Directory {
                 name: None,
                 addr: addr.to_owned(),
                 patterns: Vec::new(),
+                fallbacks: Vec::new(),
             },
             provider: Arc::new(Provider::new(addr, None, &self.common)),
             vacant: Vec::new(),
-            retiring: Vec::new(),
             generation: 0,
             value: None,
         });
         known.info.patterns.push(pin.clone());
         known.info.patterns.sort();
         known.info.patterns.dedup();
+        known.info.fallbacks = known.info.patterns.clone();
+        known.info.fallbacks.retain(|pattern| self.common.config.fallbacks.contains(pattern));
         state.insert(source, known);
         self.wake_waiters(state);
         true
     }
 
-    /// Refreshes every node's actions.
-    pub(crate) fn refresh_all(&self, node: &Node) {
-        let mut peers: Vec<PeerAddr> =
-            node.members(MemberFilter::all().without_self()).iter().map(|info| info.peer).collect();
-        // Include the nodes that are no longer members: `refresh` removes their actions.
-        let state = self.state.lock();
-        peers.extend(state.instances.keys().copied().chain(state.absences.peers()));
-        for source in state.known.keys() {
-            if let Source::Node(peer) = source {
-                peers.push(*peer);
-            }
-        }
-        drop(state);
-        for peer in BTreeSet::from_iter(peers) {
-            self.refresh(node, peer);
-        }
+    /// Returns the members, and the former ones whose actions [`Directory::refresh`] has to remove.
+    pub(crate) fn peers(&self) -> BTreeSet<PeerAddr> {
+        let members = self.node.members(MemberFilter::all().without_self());
+        let mut peers = BTreeSet::from_iter(members.iter().map(|info| info.peer));
+        peers.extend(self.state.lock().known.values().filter_map(|known| known.info.peer));
+        peers
     }
 
-    /// Reads the actions that a node currently publishes.
-    pub(crate) fn refresh(&self, node: &Node, peer: PeerAddr) {
+    /// Reads the actions that a node currently publishes, and returns the patterns whose
+    /// [kinds](Directory::kinds) may have changed.
+    pub(crate) fn refresh(&self, node: &Node, peer: PeerAddr) -> Vec<Pattern> {
         let mut state = self.state.lock();
         // Read the map under the lock, so that a concurrent call cannot store older actions after
         // this.
@@ -316,7 +278,7 @@ impl Directory {
         // Version 0 marks a value from before a restart. It does not describe the current process.
         let entry = node.entry(peer, KEY).filter(|entry| !entry.stale || entry.version > 0);
         if state.closed {
-            return;
+            return Vec::new();
         }
         let source = Source::Node(peer);
         let seen = live.zip(entry).map(|(info, entry)| Seen {
@@ -342,7 +304,7 @@ impl Directory {
                 known.provider.reset_backoff();
                 state.insert(source, Known { generation: *generation, ..known });
             }
-            return;
+            return Vec::new();
         }
         let current = seen.and_then(|seen| Some((self.read(peer, &seen.value)?, seen)));
         let advertised = current.as_ref().map(|(advertised, _)| advertised);
@@ -358,18 +320,19 @@ impl Directory {
             _ => None,
         };
         let provider = after.as_ref().map(|known| known.provider.clone());
+        let gone = before.iter().flat_map(|known| known.changed_in(after.as_ref()));
+        let added = after.iter().flat_map(|known| known.changed_in(before.as_ref()));
+        let changed = Vec::from_iter(gone.chain(added).cloned());
         if let Some(known) = after {
             state.insert(source, known);
         }
-        let ended = state.follow(node, peer, member.as_ref(), before.as_ref(), advertised);
         if let Some(event) = event {
             self.publish(&event);
         }
-        let has_changed = before.is_some() || advertised.is_some() || !ended.is_empty();
-        if !has_changed {
-            return;
+        if before.is_none() && provider.is_none() {
+            return changed;
         }
-        self.conclude(state, ended);
+        self.wake_waiters(state);
         if let (Some(provider), Some(first)) = (&provider, new.first()) {
             let name = &provider.name;
             log_limited!(Level::Info, first, "{name} now offers {}", pattern::listed(&new));
@@ -388,6 +351,7 @@ impl Directory {
             );
             known.provider.retire(reason);
         }
+        changed
     }
 
     /// Parses what a node has published, or counts it as refused.
@@ -400,7 +364,7 @@ impl Directory {
 
     /// Returns the provider that an advertisement describes, or `None` if it offers nothing.
     fn known(&self, advertised: &Advertised, seen: &Seen, before: Option<&Known>) -> Option<Known> {
-        let Advertised { addr, patterns, vacant, retiring, .. } = advertised;
+        let Advertised { addr, patterns, vacant, fallbacks } = advertised;
         let Seen { location, generation, value } = seen;
         if patterns.is_empty() {
             return None;
@@ -419,70 +383,35 @@ impl Directory {
                 name: Some(location.name.clone()),
                 addr: addr.clone(),
                 patterns: patterns.clone(),
+                fallbacks: fallbacks.clone(),
             },
             vacant: vacant.clone(),
-            retiring: retiring.clone(),
             provider,
             generation: *generation,
             value: Some(value.clone()),
         })
     }
 
-    /// Notes which of the `reviewed` patterns, or else of all, this node offers. Those aren't absent,
-    /// whoever else has gone. `offered` is sorted.
-    pub(crate) fn set_own(&self, reviewed: Option<&[Pattern]>, offered: Vec<Pattern>) {
-        let mut state = self.state.lock();
-        match reviewed {
-            Some(patterns) => {
-                for pattern in patterns {
-                    state.own.remove(pattern);
-                }
-            }
-            None => state.own.clear(),
-        }
-        let is_absent = |it| state.matcher.get_mut(it).is_some_and(|offers| offers.is_empty());
-        if offered.iter().any(is_absent) {
-            let back = state.absences.remove(|pattern| offered.binary_search(pattern).is_ok());
-            state.release(&back);
-        }
-        state.own.extend(offered);
+    /// Returns what other members offer for exactly this pattern.
+    pub(crate) fn kinds(&self, pattern: &Pattern) -> Kinds {
+        let Some(offers) = self.state.lock().matcher.get_mut(pattern).cloned() else {
+            return Kinds::default();
+        };
+        offers.iter().filter(|it| it.provider.peer.is_some()).map(|it| it.stance.into()).collect()
     }
 
-    /// Ends the absence of a pattern, if it is absent.
-    pub(crate) fn retire(&self, pattern: &Pattern) {
+    pub(crate) fn set_expected(&self, pattern: &Pattern, expected: Expected) {
         let mut state = self.state.lock();
-        // A provider says so itself, unless it stops first or has already crashed.
-        for known in state.known.values_mut() {
-            if known.info.patterns.contains(pattern)
-                && let Err(place) = known.retiring.binary_search(pattern)
-            {
-                known.retiring.insert(place, pattern.clone());
-            }
-        }
-        let patterns = state.absences.remove(|it| it == pattern);
-        self.conclude(state, vec![Ended { patterns, ending: Ending::Retired }]);
-    }
-
-    /// Ends the absences whose time is up, and returns when the next one is due.
-    pub(crate) fn expire(&self) -> Option<Instant> {
-        let mut state = self.state.lock();
-        let ended = state.absences.expire(sync::now());
-        let next_deadline = state.absences.next_deadline();
-        if !ended.is_empty() {
-            self.conclude(state, ended);
-        }
-        next_deadline
-    }
-
-    /// Completes a change, in which these absences have ended.
-    fn conclude(&self, mut state: MutexGuard<'_, State>, ended: Vec<Ended>) {
-        for Ended { patterns, .. } in &ended {
-            state.release(patterns);
+        if expected == Expected::default() {
+            state.expected.remove(pattern);
+        } else {
+            state.expected.insert(pattern.clone(), expected);
         }
         self.wake_waiters(state);
-        for Ended { patterns, ending } in ended {
-            ending.log(&patterns);
-        }
+    }
+
+    pub(crate) fn expected(&self) -> Vec<Pattern> {
+        self.state.lock().expected.iter().map(|(pattern, _)| pattern.clone()).collect()
     }
 
     /// Publishes an event. Callers hold the lock, so that the events are in order.
@@ -525,30 +454,34 @@ impl Directory {
         [first, second].into_iter().min_by_key(|offer| offer.provider.in_flight()).cloned()
     }
 
-    /// Returns the patterns that accept a message, the most specific first. An absent one has no
-    /// offers.
-    pub(crate) fn matching(&self, message: &impl Compared) -> Vec<(Pattern, Offers)> {
-        self.state.lock().matcher.matching(message).into_iter().cloned().collect()
+    /// Returns the patterns that accept a message, and are offered elsewhere or expected. The most
+    /// specific comes first.
+    pub(crate) fn matching(&self, message: &impl Compared) -> Vec<Match> {
+        let state = self.state.lock();
+        let offered = state.matcher.matching(message).into_iter().cloned();
+        let mut found = Vec::from_iter(offered.map(|(pattern, offers)| Match {
+            pattern,
+            offers: Some(offers),
+            expected: Expected::default(),
+        }));
+        for (pattern, expected) in state.expected.matching(message).into_iter().cloned() {
+            match found.binary_search_by(|it| precedence(&it.pattern, &pattern)) {
+                Ok(place) => found[place].expected = expected,
+                Err(place) => found.insert(place, Match { pattern, offers: None, expected }),
+            }
+        }
+        found
     }
 
-    /// Returns whether another node offers exactly this pattern, or it is absent there.
-    pub(crate) fn knows(&self, pattern: &Pattern) -> bool {
-        self.state.lock().matcher.get_mut(pattern).is_some()
-    }
-
-    pub(crate) fn absent(&self) -> Vec<Pattern> {
-        self.state.lock().absences.patterns().cloned().collect()
-    }
-
-    /// Returns whether an absent pattern is about to be retired, unless its last provider stops.
-    pub(crate) fn is_withdrawing(&self, pattern: &Pattern) -> bool {
-        self.state.lock().absences.is_withdrawing(pattern)
-    }
-
-    /// Returns whether a pattern is absent, and its last provider had this name or address.
-    pub(crate) fn is_absent_from(&self, pattern: &Pattern, member: &Name) -> bool {
-        let is_named = |it: &Origin| it.name == *member || member.as_addr() == Some(it.peer);
-        self.state.lock().absences.origin_of(pattern).is_some_and(is_named)
+    /// Like [`Directory::matching`], but only for the expected patterns that meet a condition.
+    pub(crate) fn expected_for(
+        &self,
+        message: &impl Compared,
+        condition: fn(Expected) -> bool,
+    ) -> Vec<Pattern> {
+        let state = self.state.lock();
+        let found = state.expected.matching(message).into_iter();
+        found.filter(|(_, expected)| condition(*expected)).map(|(it, _)| it.clone()).collect()
     }
 
     /// Returns every provider that has an action for a message.
@@ -639,7 +572,6 @@ impl Directory {
         let mut state = self.state.lock();
         state.closed = true;
         state.matcher = Matcher::new();
-        state.absences.remove(|_| true);
         let known = std::mem::take(&mut state.known);
         let mut subscribers = self.subscribers.lock();
         subscribers.publish(&ServiceEvent::Stopped);

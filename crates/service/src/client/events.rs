@@ -20,6 +20,9 @@ pub struct ServiceInfo {
     pub addr: String,
     /// The actions' patterns, in sorted order.
     pub patterns: Vec<Pattern>,
+    /// The [fallbacks](crate::Service::add_fallback) among them, in sorted order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fallbacks: Vec<Pattern>,
 }
 
 /// A change in the actions that other nodes offer.
@@ -71,7 +74,8 @@ impl Published for ServiceEvent {
             ServiceEvent::Offered(info)
             | ServiceEvent::Changed(info)
             | ServiceEvent::Withdrawn(info) => {
-                info.patterns.iter().map(|it| size_of::<Pattern>() + it.to_string().len()).sum()
+                let patterns = info.patterns.iter().chain(&info.fallbacks);
+                patterns.map(|it| size_of::<Pattern>() + it.to_string().len()).sum()
             }
             ServiceEvent::Missed { .. } | ServiceEvent::Stopped => 0,
         }

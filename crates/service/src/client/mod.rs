@@ -1,7 +1,6 @@
 //! The providers of actions: where they are, and the connections to them.
 
 mod clock;
-mod absences;
 pub(crate) mod advertisement;
 pub(crate) mod connection;
 pub(crate) mod directory;

@@ -76,6 +76,25 @@ pub(crate) fn covers(outer: &str, inner: &str) -> bool {
     outer == "*" || accepts(tokens(outer), tokens(inner))
 }
 
+/// Returns whether some text may match both values. `false` is always correct.
+pub(crate) fn overlap(one: &str, other: &str) -> bool {
+    match (is_glob(one), is_glob(other)) {
+        (_, false) => value_matches(one, other),
+        (false, true) => glob_matches(other, one),
+        (true, true) => {
+            let [one, other] = [one, other].map(|glob| Vec::from_iter(tokens(glob)));
+            begin_alike(one.iter().zip(&other))
+                && begin_alike(one.iter().rev().zip(other.iter().rev()))
+        }
+    }
+}
+
+/// Whether two globs can match the same text up to the first star of either.
+fn begin_alike<'t>(pairs: impl Iterator<Item = (&'t Token, &'t Token)>) -> bool {
+    let mut fixed = pairs.take_while(|(a, b)| **a != Token::AnyText && **b != Token::AnyText);
+    fixed.all(|(a, b)| stands_for(*a, *b) || stands_for(*b, *a))
+}
+
 /// Returns how specific a glob is: first by its literal UTF-16 units, then by its number of `?`.
 pub(crate) fn specificity(glob: &str) -> (usize, usize) {
     let fixed = tokens(glob).filter(|token| matches!(token, Token::Unit(_))).count();

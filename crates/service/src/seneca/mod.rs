@@ -106,6 +106,8 @@ pub(crate) struct Choice<'a> {
     pub(crate) pattern: &'a Pattern,
     /// Whether the caller would rather try another provider than one that is still joining.
     pub(crate) unless_joining: bool,
+    /// Whether the call belongs to a more specific pattern, so that only a fallback may take it.
+    pub(crate) as_fallback: bool,
 }
 
 /// A received request.
@@ -122,6 +124,8 @@ pub(crate) struct Request<'a> {
     pub(crate) receiver: Option<&'a str>,
     /// See [`Choice::unless_joining`].
     pub(crate) unless_joining: bool,
+    /// See [`Choice::as_fallback`].
+    pub(crate) as_fallback: bool,
     /// The message as JSON.
     act: &'a str,
     chosen: Option<&'a str>,
@@ -297,6 +301,7 @@ impl<'a> Request<'a> {
             deadline: line.get("deadline").map(|deadline| deadline.parse().unwrap_or(0)),
             receiver: line.get("receiver"),
             unless_joining: line.get("unless_joining") == Some("true"),
+            as_fallback: line.get("as_fallback") == Some("true"),
             act,
             chosen: line.get("chosen"),
             exact: line.get("exact") == Some("true"),
@@ -307,7 +312,7 @@ impl<'a> Request<'a> {
 
     /// Drops the fields with which an outsider could skip middleware.
     pub(crate) fn of_outsider(self) -> Request<'a> {
-        Request { chosen: None, exact: false, passed: None, ..self }
+        Request { chosen: None, exact: false, as_fallback: false, passed: None, ..self }
     }
 
     /// Reads the keys of the message.
@@ -348,7 +353,7 @@ impl<'a> Request<'a> {
             custom: custom.map(Into::into),
             passed,
             pattern_keys: pattern_keys.map(checked_pattern_keys).transpose()?,
-            is_exact: self.exact,
+            is_exact: self.exact || self.as_fallback,
             ..Metadata::default()
         })
     }
@@ -379,10 +384,13 @@ pub(crate) fn request(
         push(&mut line, &[r#","mode":"#, mode]);
     }
     // Serializing strings does not fail.
-    if let Some(Choice { pattern, unless_joining }) = chosen {
+    if let Some(Choice { pattern, unless_joining, as_fallback }) = chosen {
         push(&mut line, &[r#","chosen":"#, &serde_json::to_string(pattern).unwrap_or_default()]);
         if metadata.is_exact {
             line.push_str(r#","exact":true"#);
+        }
+        if as_fallback {
+            line.push_str(r#","as_fallback":true"#);
         }
         if unless_joining {
             line.push_str(r#","unless_joining":true"#);

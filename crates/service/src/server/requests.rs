@@ -7,8 +7,9 @@ use log::Level;
 use serde_json::Value;
 
 use crate::actions::queue::gone_before;
-use crate::actions::{Action, Delivery, Presence, Target};
+use crate::actions::{Action, Delivery, Target};
 use crate::answers::Key;
+use crate::call::{best_here, hiding};
 use crate::config::LONGEST;
 use crate::context::{Context, Metadata};
 use crate::error::{ActError, code};
@@ -35,10 +36,6 @@ use crate::work::{Cause, Need, Permit, Role};
 /// How long an outdated connection stays open after its caller has been asked to reconnect. Closing
 /// it at once would let a key rotation cut off the calls in progress.
 const LEAVING_TIME: Duration = Duration::from_secs(5);
-
-/// How long a request from outside the cluster waits for a withdrawal to take effect. That holds up
-/// its connection.
-const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Enough for the part of an answer that is neither its head nor its result.
 const TAIL_BYTES: usize = 64;
@@ -298,9 +295,18 @@ impl<'a> Requests<'a> {
         let targets = if request.mode.is_for_all() {
             runtime.actions.find_all(&fields, &metadata.passed, is_open)
         } else if let Some(chosen) = &chosen {
-            vec![find_chosen(runtime, chosen, &fields, &metadata)?]
+            let target = find_chosen(runtime, chosen, &fields, &metadata)?;
+            if request.as_fallback {
+                vec![target.as_fallback().ok_or_else(ActError::vacant)?]
+            } else {
+                vec![unless_hidden(runtime, target, &fields, &metadata.passed)?]
+            }
         } else {
-            vec![find_best(runtime, request, &fields, &metadata.passed)?]
+            let ranked = runtime.actions.ranked(None, &fields, &metadata.passed);
+            let open = ranked.filter(|target| is_open(&target.pattern));
+            let best = best_here(runtime, open, &fields, &metadata.passed, |it| it.by_cluster);
+            let best = best.ok_or_else(not_found)?;
+            vec![best.map_err(|pattern| ActError::absent(fields.shown(), &pattern))?]
         };
         let action = targets.first().ok_or_else(not_found)?.action.clone();
         let cause = if request.sync { Cause::New } else { Cause::Unconfirmed };
@@ -387,33 +393,19 @@ pub(crate) fn please_reconnect(runtime: &Runtime, problem: &str) -> Vec<u8> {
     seneca::refusal(&head, now, code::RECONNECT, problem)
 }
 
-/// Finds the action for a caller that has chosen this member rather than a pattern.
-fn find_best(
+/// Refuses a call for an absent pattern that its caller can't know of, because it has no record yet.
+fn unless_hidden(
     runtime: &Runtime,
-    request: &Request<'_>,
+    target: Target,
     message: &Fields<'_>,
     passed: &[Pattern],
 ) -> Result<Target, ActError> {
-    let not_found = || ActError::not_found(message.shown());
-    let is_member = request.receiver.is_some();
-    let deadline = sync::now() + WITHDRAWAL_TIMEOUT;
-    loop {
-        let version = runtime.directory.version();
-        let ranked = runtime.actions.ranked(None, message, passed);
-        let mut open = ranked.filter(|it| runtime.is_open_to_others(&it.pattern, message));
-        let best = open.next().ok_or_else(not_found)?;
-        match best.presence {
-            Presence::Served | Presence::Vacant => return Ok(best),
-            Presence::Withdrawing if open.next().is_none() => return Err(not_found()),
-            // A member tries again by itself.
-            Presence::Withdrawing if is_member => return Err(ActError::vacant()),
-            Presence::Withdrawing if sync::now() < deadline => {
-                runtime.directory.wait_for_change(version, deadline);
-            }
-            Presence::Withdrawing | Presence::Absent => {
-                return Err(ActError::absent(message.shown(), &best.pattern));
-            }
+    let hiding = hiding(runtime, &target.pattern, message, passed, |it| it.is_unrecorded);
+    match hiding.filter(|pattern| runtime.routes.is_absent(pattern)) {
+        Some(pattern) => {
+            target.as_fallback().ok_or_else(|| ActError::absent(message.shown(), &pattern))
         }
+        None => Ok(target),
     }
 }
 
@@ -426,8 +418,7 @@ fn find_chosen(
     metadata: &Metadata,
 ) -> Result<Target, ActError> {
     let mut is_offered = false;
-    // The caller knows better whether a pattern that is absent here has been retired elsewhere.
-    for target in runtime.actions.matching(None, message).into_iter().filter(|it| !it.is_absent()) {
+    for target in runtime.actions.matching(None, message) {
         let own = &target.pattern;
         let is_chosen = own == chosen || runtime.offered_as(own).contains(chosen);
         let is_more_specific = own.is_within(chosen) && precedence(own, chosen).is_lt();

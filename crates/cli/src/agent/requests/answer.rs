@@ -133,6 +133,7 @@ pub struct Services {}
 #[serde(deny_unknown_fields)]
 pub struct Retire {
     pattern: grapevine_service::Pattern,
+    timeout_ms: Option<u64>,
 }
 
 /// The default timeout of `ping`.
@@ -227,14 +228,16 @@ impl Query for Services {
         if agent.service.is_closed() {
             return Err(grapevine_cluster::Error::Stopped.into());
         }
-        Ok(Reply::Services { services, absent })
+        Ok(Reply::Services { services, absent, retired: agent.service.retired() })
     }
 }
 
-impl Query for Retire {
-    fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
-        Ok(Reply::Retired { known: agent.service.retire(self.pattern)? })
-    }
+pub fn retire(Retire { pattern, timeout_ms }: Retire) -> Outcome {
+    Outcome::wait(move |agent, client| {
+        client.wait_for_join(agent, client.time_left(wait_time(timeout_ms)))?;
+        agent.service.retire(pattern)?;
+        Ok(Reply::Retired { known: true })
+    })
 }
 
 impl Query for Forget {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use grapevine_cluster::RecvTimeoutError;
 use grapevine_embed::whole_milliseconds;
-use grapevine_service::{Failure, Inbox, InboxError, Pattern};
+use grapevine_service::{Failure, Inbox, InboxError, Pattern, PrivateActions};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -33,6 +33,18 @@ pub struct Serve {
     timeout_ms: Option<u64>,
     worker: Option<u64>,
     capacity: Option<usize>,
+    #[serde(default)]
+    fallback: bool,
+}
+
+/// What a client with a router of its own has, but doesn't offer.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Private {
+    #[serde(default)]
+    actions: Vec<Pattern>,
+    #[serde(default)]
+    priors: Vec<Pattern>,
 }
 
 /// Parses a pattern by the rules for applications, which are stricter than those for members.
@@ -80,16 +92,14 @@ pub struct Offers {
     writer: Writer,
     /// `None` until the client serves its first pattern.
     inbox: Option<Arc<Inbox>>,
-    /// Stands for the client if it withdraws what its other connections have served, so that a
-    /// disconnection can make that part of a stop.
-    stand_in: Option<Inbox>,
+    private: Option<PrivateActions>,
     worker: u64,
 }
 
 impl Offers {
     pub fn new(agent: &Arc<Agent>, writer: &Writer) -> Offers {
         let worker = NEXT_WORKER.fetch_add(1, Ordering::Relaxed);
-        Offers { agent: agent.clone(), writer: writer.clone(), inbox: None, stand_in: None, worker }
+        Offers { agent: agent.clone(), writer: writer.clone(), inbox: None, private: None, worker }
     }
 
     /// The worker that this connection belongs to.
@@ -100,7 +110,7 @@ impl Offers {
     /// Serves a pattern: matching messages are sent to the client.
     pub fn serve(
         &mut self,
-        Serve { pattern, timeout_ms, worker, capacity }: Serve,
+        Serve { pattern, timeout_ms, worker, capacity, fallback }: Serve,
     ) -> Result<Reply, ReplyError> {
         let worker = worker.unwrap_or(self.worker);
         if self.inbox.is_some() && worker != self.worker {
@@ -134,11 +144,34 @@ impl Offers {
                 self.inbox.insert(inbox)
             }
         };
-        inbox.add(pattern, timeout).map_err(|error| match error {
+        let added = if fallback {
+            inbox.add_fallback(pattern, timeout)
+        } else {
+            inbox.add(pattern, timeout)
+        };
+        added.map_err(|error| match error {
             InboxError::Other(error) => ReplyError::of_serving(error),
             error => ReplyError::new(error.code(), error.to_string()),
         })?;
         Ok(Reply::Done {})
+    }
+
+    /// Has the patterns recorded that hide the client's own actions, until it disconnects.
+    pub fn add_private(
+        &mut self,
+        Private { actions, priors }: Private,
+    ) -> Result<Reply, ReplyError> {
+        let private = self.private.get_or_insert_with(|| PrivateActions::new(&self.agent.service));
+        let mut fallbacks = Vec::new();
+        for pattern in actions {
+            if private.add(&pattern)? {
+                fallbacks.push(pattern);
+            }
+        }
+        for pattern in &priors {
+            private.add_prior(pattern)?;
+        }
+        Ok(Reply::Fallbacks { fallbacks })
     }
 
     /// Forwards the client's reply to the caller.
@@ -191,10 +224,6 @@ impl Offers {
     pub fn withdraw(&mut self, withdraw: Withdraw) -> Outcome {
         let Withdraw { pattern, stop, linger_ms, timeout_ms } = withdraw;
         let Some(inbox) = self.inbox.clone() else {
-            if !stop {
-                let new = || self.agent.service.worker_inbox(1, self.worker);
-                self.stand_in.get_or_insert_with(new).withdraw(pattern.as_ref(), Duration::ZERO);
-            }
             return Outcome::Reply(Reply::Withdrawn { waiting: 0 });
         };
         let linger = Duration::from_millis(linger_ms);
@@ -229,7 +258,7 @@ impl Offers {
         if let Some(inbox) = self.inbox.take() {
             inbox.close();
         }
-        self.stand_in = None;
+        self.private = None;
     }
 }
 

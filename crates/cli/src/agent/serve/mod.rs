@@ -81,6 +81,7 @@ impl Commands {
             let jobs = Jobs::new(self.jobs);
             service.add_gated(
                 pattern,
+                grapevine_service::Stance::Ordinary,
                 move |call| wait_for_job(&jobs, call),
                 move |job, message: Box<RawValue>| runner.answer(&job, &command, &message),
             )?;

@@ -1,0 +1,191 @@
+//! Remembers, in the shared table, the patterns that hide an action that isn't a fallback.
+//!
+//! Such a pattern is *expected* until it is retired: it keeps its place in routing without a
+//! provider. `census` finds out which patterns need a record, `writing` makes the records, and
+//! `state` tells the directory which patterns are expected.
+
+mod record;
+mod overlaps;
+mod census;
+mod departed;
+mod state;
+mod writing;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use grapevine_cluster::support::ROUTES_PREFIX;
+use grapevine_cluster::{Change, Node, PeerAddr, SharedEntry, SharedKeys, Watch};
+use log::Level;
+
+use crate::client::directory::Directory;
+use crate::lock::Mutex;
+use crate::logging::log_limited;
+use crate::pattern::Pattern;
+use crate::pattern::compare::Compared;
+use crate::sync::{self, Receiver, Sender, bounded};
+
+use census::Need;
+pub(crate) use census::Own;
+use record::Record;
+use state::State;
+pub(crate) use writing::RETIRE_TIMEOUT;
+
+/// The locks are in the order in which they are taken, and the directory's comes last.
+pub(crate) struct Routes {
+    node: Node,
+    shared: SharedKeys,
+    directory: Arc<Directory>,
+    /// The patterns that have got a provider here, and whose retirement has yet to be undone.
+    started: Mutex<BTreeSet<Pattern>>,
+    watch: Mutex<Watch<SharedEntry>>,
+    state: Mutex<State>,
+    /// Becomes ready when [`Routes::read`] has work to do.
+    pub(crate) has_news: Receiver<()>,
+    /// Becomes ready when records have changed or are pending.
+    pub(crate) needs_review: Receiver<()>,
+    review: Sender<()>,
+}
+
+/// What a client has for a pattern, without offering it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Private {
+    /// An action that isn't a fallback.
+    Action,
+    /// A hook, whose prior is the pattern's action.
+    Prior,
+}
+
+impl Routes {
+    pub(crate) fn new(node: &Node, directory: Arc<Directory>) -> Routes {
+        let shared = node.shared();
+        let watch = shared.watch(ROUTES_PREFIX);
+        let (review, needs_review) = bounded(1);
+        let routes = Routes {
+            node: node.clone(),
+            shared,
+            directory,
+            started: Mutex::default(),
+            has_news: watch.readable().clone(),
+            watch: Mutex::new(watch),
+            state: Mutex::default(),
+            needs_review,
+            review,
+        };
+        routes.read_name();
+        routes.read();
+        routes
+    }
+
+    /// Catches up with the records in the table.
+    pub(crate) fn read(&self) {
+        for change in self.watch.lock().try_iter() {
+            let Some(record) = Record::of(change.entry()) else { continue };
+            match change {
+                Change::Removed(_) => self.change(|state| state.remove_record(&record)),
+                _ => self.change(|state| state.add_record(record)),
+            }
+        }
+    }
+
+    /// A member without a name goes by its address, which can change.
+    pub(crate) fn read_name(&self) {
+        let name = self.node.name().to_string();
+        self.change(|state| state.rename(name));
+    }
+
+    /// Reads the actions that a member publishes.
+    pub(crate) fn refresh(&self, peer: PeerAddr) {
+        let changed = self.directory.refresh(&self.node, peer);
+        let now = sync::now();
+        self.change(|state| {
+            for pattern in &changed {
+                state.update(pattern, now, |roles| roles.remote = self.directory.kinds(pattern));
+            }
+        });
+    }
+
+    /// Reads every member's actions, and the records.
+    pub(crate) fn refresh_all(&self) {
+        self.read();
+        for peer in self.directory.peers() {
+            self.refresh(peer);
+        }
+    }
+
+    pub(crate) fn set_own(&self, pattern: &Pattern, own: Own) {
+        self.change(|state| state.update(pattern, sync::now(), |roles| roles.own = own));
+    }
+
+    /// Counts one more client that has something for a pattern, or with -1, one fewer.
+    pub(crate) fn count_private(&self, pattern: &Pattern, private: Private, step: isize) {
+        self.change(|state| {
+            state.update(pattern, sync::now(), |roles| {
+                let count = match private {
+                    Private::Action => &mut roles.private_actions,
+                    Private::Prior => &mut roles.priors,
+                };
+                *count = count.saturating_add_signed(step);
+            });
+        });
+    }
+
+    pub(crate) fn is_retired(&self, pattern: &Pattern) -> bool {
+        self.state.lock().is_retired(pattern)
+    }
+
+    /// Returns the retired patterns, in sorted order.
+    pub(crate) fn retired(&self) -> Vec<Pattern> {
+        let state = self.state.lock();
+        state.records.values().filter(|it| it.retired).map(|it| it.pattern.clone()).collect()
+    }
+
+    /// Returns the patterns that are expected but have no provider, in sorted order.
+    pub(crate) fn absent(&self) -> Vec<Pattern> {
+        let state = self.state.lock();
+        let mut absent = self.directory.expected();
+        absent.retain(|pattern| !state.census.has_provider(pattern));
+        absent.sort();
+        absent
+    }
+
+    /// Whether an expected pattern is absent.
+    pub(crate) fn is_absent(&self, pattern: &Pattern) -> bool {
+        !self.state.lock().census.has_provider(pattern)
+    }
+
+    /// Returns the best pattern for a message that this member has seen go, and that is wanted.
+    pub(crate) fn departed(
+        &self,
+        message: &impl Compared,
+        is_wanted: impl Fn(&Pattern) -> bool,
+    ) -> Option<Pattern> {
+        self.state.lock().departed.matching(message).find(|it| is_wanted(it)).cloned()
+    }
+
+    /// Returns how many patterns are waiting for a record.
+    pub(crate) fn unrecorded(&self) -> usize {
+        self.state.lock().pending.values().filter(|need| !need.is_fleeting).count()
+    }
+
+    /// Changes the state, and passes the consequences on.
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock();
+        change(&mut state);
+        for pattern in std::mem::take(&mut state.changed) {
+            self.directory.set_expected(&pattern, state.expected(&pattern));
+            // If the channel is full, a review is pending.
+            let _ = self.review.try_send(());
+        }
+        let overflow = state.overflow.take();
+        drop(state);
+        if let Some(Need { pattern, hidden, .. }) = overflow {
+            log_limited!(
+                Level::Error,
+                &hidden,
+                "{hidden} may get the calls for {pattern}, because too many patterns are waiting \
+                 for a record; declare it as a fallback, or give short-lived patterns other keys"
+            );
+        }
+    }
+}
