@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Select, TryRecvError};
 use grapevine_cluster::{Event, Subscription};
-use grapevine_service::{Service, ServiceEvent};
+use grapevine_service::{Interest, Service, ServiceEvent};
 use parking_lot::Mutex;
 
 use crate::protocol::EventLine;
@@ -24,6 +24,11 @@ impl Events {
     /// Adds the events of `service` if it is given.
     pub fn new(of_node: Subscription, service: Option<&Service>) -> Events {
         Events { of_node, of_services: service.map(Service::subscribe), last: Mutex::default() }
+    }
+
+    /// Like [`Events::new`], with a choice of the service's events.
+    pub fn with_interest(of_node: Subscription, service: &Service, interest: Interest) -> Events {
+        Events { of_services: Some(service.subscribe_to(interest)), ..Events::new(of_node, None) }
     }
 
     /// Waits for the next event. Returns `None` after the last one, or when `stop` is closed.

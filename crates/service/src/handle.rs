@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use crate::actions::{Action, PendingCall, Stance};
 use crate::call::{self, Call, CallOptions, Search};
 use crate::client::advertisement::PATTERNS;
-use crate::client::events::{ServiceEvent, ServiceInfo};
+use crate::client::events::{Interest, ServiceEvent, ServiceInfo};
 use crate::cluster;
 use crate::config::{LONGEST, ServiceConfig};
 use crate::context::Context;
@@ -487,7 +487,13 @@ impl Service {
 
     /// Subscribes to changes in the actions that other nodes offer.
     pub fn subscribe(&self) -> Subscription<ServiceEvent> {
-        self.inner.runtime.directory.subscribe()
+        self.subscribe_to(Interest::Offers)
+    }
+
+    /// Like [`Service::subscribe`]. Not public API.
+    #[doc(hidden)]
+    pub fn subscribe_to(&self, interest: Interest) -> Subscription<ServiceEvent> {
+        self.inner.runtime.directory.subscribe(interest)
     }
 
     /// Returns a snapshot of this service's statistics.

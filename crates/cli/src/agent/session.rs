@@ -337,7 +337,7 @@ impl Session {
             Request::Stats => Outcome::Reply(answer::stats(agent)),
             Request::Health => Outcome::Reply(answer::health(agent)),
             Request::Metrics => Outcome::Reply(answer::metrics(agent)),
-            Request::Events(events) => Outcome::Stream(events.open(agent)?),
+            Request::Events(events) => Outcome::Stream(events.open(agent, self.offers.interest())?),
             Request::Watch(watch) => Outcome::Stream(watch.open(agent, take(&mut self.known))?),
             Request::Act(act) | Request::ActAll(act) | Request::TellAll(act) => {
                 self.call(id, *act, bytes)?

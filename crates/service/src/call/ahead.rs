@@ -39,7 +39,12 @@ impl Begun {
     /// Does the rest of [`Call::send`](crate::Call::send), and has the same errors.
     pub fn finish<R: DeserializeOwned>(self) -> Result<R, ActError> {
         let Begun { runtime, begun, attempt } = self;
+        let has_fallback = attempt.as_ref().is_ok_and(|attempt| attempt.has_fallback);
         let result = attempt.and_then(Attempt::make).and_then(|result| decode(&result));
+        if has_fallback && matches!(result, Err(ActError::NotFound { .. })) {
+            // The caller's call goes on.
+            return result;
+        }
         runtime.counters.call_time.add(sync::now() - begun);
         count(&runtime.counters.calls);
         if result.is_err() {

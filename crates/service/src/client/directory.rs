@@ -12,7 +12,7 @@ use log::Level;
 use crate::actions::{Kinds, Stance};
 use crate::client::advertisement::{Advertised, Advertisement, KEY, read};
 use crate::client::connection::{Common, Retired};
-use crate::client::events::{ServiceEvent, ServiceInfo};
+use crate::client::events::{Interest, ServiceEvent, ServiceInfo};
 use crate::client::provider::{Location, Provider};
 use crate::config::ServiceConfig;
 use crate::lock::{Condvar, Mutex, MutexGuard};
@@ -407,6 +407,7 @@ impl Directory {
         } else {
             state.expected.insert(pattern.clone(), expected);
         }
+        self.publish(&ServiceEvent::RoutesChanged);
         self.wake_waiters(state);
     }
 
@@ -531,8 +532,8 @@ impl Directory {
         self.node.wake_waiters();
     }
 
-    pub(crate) fn subscribe(&self) -> Subscription<ServiceEvent> {
-        Subscribers::subscribe(&self.subscribers, (), self.common.config.events)
+    pub(crate) fn subscribe(&self, interest: Interest) -> Subscription<ServiceEvent> {
+        Subscribers::subscribe(&self.subscribers, interest, self.common.config.events)
     }
 
     /// Returns the remote services, sorted by node and address.

@@ -42,6 +42,9 @@ pub enum ServiceEvent {
     /// left.
     #[serde(rename = "service_withdrawn")]
     Withdrawn(ServiceInfo),
+    /// A pattern may have become expected, or ceased to be. Not public API.
+    #[doc(hidden)]
+    RoutesChanged,
     /// The subscriber fell behind and lost the oldest events. Call
     /// [`Service::services`](crate::Service::services) to catch up.
     #[non_exhaustive]
@@ -53,12 +56,21 @@ pub enum ServiceEvent {
     Stopped,
 }
 
+/// Which events a subscriber gets. Not public API.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interest {
+    Offers,
+    /// For a client with a router of its own.
+    OffersAndRoutes,
+}
+
 #[doc(hidden)]
 impl Published for ServiceEvent {
-    type Filter = ();
+    type Filter = Interest;
 
-    fn passes(&self, (): &()) -> bool {
-        true
+    fn passes(&self, interest: &Interest) -> bool {
+        *self != ServiceEvent::RoutesChanged || *interest == Interest::OffersAndRoutes
     }
 
     fn is_last(&self) -> bool {
@@ -77,7 +89,7 @@ impl Published for ServiceEvent {
                 let patterns = info.patterns.iter().chain(&info.fallbacks);
                 patterns.map(|it| size_of::<Pattern>() + it.to_string().len()).sum()
             }
-            ServiceEvent::Missed { .. } | ServiceEvent::Stopped => 0,
+            ServiceEvent::RoutesChanged | ServiceEvent::Missed { .. } | ServiceEvent::Stopped => 0,
         }
     }
 }

@@ -49,7 +49,10 @@ impl Routes {
             }
         }
         self.read();
-        let Some(Record { pattern, hides: Some(hidden), .. }) = failed else { return false };
+        let Some(Record { pattern, hides: Some(hidden), .. }) = failed else {
+            // The watch reports nothing if a record was deleted as soon as it was made.
+            return self.unrecorded() > 0;
+        };
         log_limited!(
             Level::Warn,
             &hidden,

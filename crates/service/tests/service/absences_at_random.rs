@@ -1,251 +1,282 @@
-//! Providers of overlapping patterns start, stop, crash and are cut off in a seeded order. An oracle
-//! knows which pattern each message belongs to, and no call may run a less specific one.
+//! Members with overlapping patterns start, stop, crash and are cut off in a seeded order, and so
+//! does their whole cluster. An oracle knows which patterns are recorded.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
 
+use fastrand::Rng;
 use grapevine_cluster::transport::MemoryNetwork;
-use grapevine_cluster::{MemberFilter, MemberState};
-use grapevine_service::{Inbox, Service, ServiceBuilder};
+use grapevine_service::Service;
 use parking_lot::Mutex;
 use serde_json::Value;
+use tempfile::TempDir;
 
-use crate::common::{ms, secs};
+use crate::absences::records;
+use crate::common::ms;
+use crate::fallbacks::fall_back;
 use crate::harness::{LONG, SetOnDrop, alert, by, echo, server, until, with_others};
 
-/// Each of these patterns is more specific than the next. The caller has the last one itself.
+/// Each of these patterns hides the next.
 const PATTERNS: [&str; 4] = ["a:1,b:1,c:1", "a:1,b:1", "a:1,b:*", "a:1"];
-const GENERAL: usize = 3;
 /// The best pattern for each message has the same index.
 const MESSAGES: [&str; 3] = ["a:1,b:1,c:1", "a:1,b:1", "a:1,b:2"];
-const NAMES: [&str; 3] = ["x", "y", "z"];
+const MEMBERS: usize = 4;
+/// The member that has a data directory, and is never cut off or down for longer than a step.
+const SEED: usize = 0;
 
-struct Provider {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Ordinary,
+    Fallback,
+}
+
+struct Member {
     service: Service,
-    patterns: BTreeSet<usize>,
+    actions: BTreeMap<usize, Kind>,
     is_cut_off: bool,
 }
 
 struct World {
     network: MemoryNetwork,
-    caller: Service,
-    providers: [Option<Provider>; 3],
-    /// The address that each name has had last.
-    addresses: [u16; 3],
-    /// How long an absence lasts after a stop. The grace period is as long.
-    absence_time: Duration,
+    disk: TempDir,
+    members: [Option<Member>; MEMBERS],
+    retired: BTreeSet<usize>,
 }
 
-/// The patterns that are offered or absent, so that nothing less specific may run.
-type Oracle = Mutex<BTreeSet<usize>>;
+/// What the calling thread may rely on.
+#[derive(Default)]
+struct Oracle {
+    recorded: BTreeSet<usize>,
+    /// The members that have had the time to hear of those records.
+    callers: Vec<Service>,
+}
 
 impl World {
-    fn new(absence_time: Duration) -> World {
-        let network = MemoryNetwork::new();
-        let node = alert().grace(absence_time).transport(network.bind(address(1)).unwrap());
-        let caller = Service::builder().absence_time(absence_time).gossip(node).start().unwrap();
-        caller.wait_joined(LONG).unwrap();
-        echo(&caller, PATTERNS[GENERAL], &GENERAL.to_string());
-        World { network, caller, providers: [None, None, None], addresses: [2, 3, 4], absence_time }
-    }
-
-    fn start(&self, index: usize, settings: ServiceBuilder) -> Service {
+    fn start(&mut self, index: usize, actions: &BTreeMap<usize, Kind>) {
         let mut transport = None;
         until("the address is free", || {
-            transport = self.network.bind(address(self.addresses[index])).ok();
+            transport = self.network.bind(address(index)).ok();
             transport.is_some()
         });
-        let node = alert().name(NAMES[index]).seed(address(1)).transport(transport.unwrap());
-        settings.absence_time(self.absence_time).gossip(node).start().unwrap()
+        let mut node = alert().name(format!("m{index}")).seed(address(SEED));
+        if index == SEED {
+            node = node.data_dir(self.disk.path());
+        }
+        let service = server().gossip(node.transport(transport.unwrap())).start().unwrap();
+        self.members[index] = Some(Member { service, actions: BTreeMap::new(), is_cut_off: false });
+        for (pattern, kind) in actions {
+            self.offer(index, *pattern, *kind);
+        }
     }
 
-    fn reachable(&self) -> impl Iterator<Item = &Provider> {
-        self.providers.iter().flatten().filter(|provider| !provider.is_cut_off)
+    fn offer(&mut self, index: usize, pattern: usize, kind: Kind) {
+        let member = self.members[index].as_mut().unwrap();
+        match kind {
+            Kind::Ordinary => echo(&member.service, PATTERNS[pattern], &pattern.to_string()),
+            Kind::Fallback => fall_back(&member.service, PATTERNS[pattern], &format!("{pattern}f")),
+        }
+        member.actions.insert(pattern, kind);
+        self.retired.remove(&pattern);
     }
 
-    /// Waits until the caller knows exactly who offers what.
-    fn settle(&self) {
-        let offers = |it: &Provider| {
-            let addr = it.service.local_addr().unwrap().to_string();
-            Vec::from_iter(it.patterns.iter().map(|n| (addr.clone(), PATTERNS[*n].to_owned())))
+    fn crash(&mut self, index: usize) -> Option<BTreeMap<usize, Kind>> {
+        let Member { service, actions, .. } = self.members[index].take()?;
+        service.node().stop();
+        service.close();
+        Some(actions)
+    }
+
+    fn reachable(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().flatten().filter(|member| !member.is_cut_off)
+    }
+
+    fn kinds(&self, pattern: usize) -> Vec<Kind> {
+        self.reachable().filter_map(|member| member.actions.get(&pattern).copied()).collect()
+    }
+
+    /// Changes something, and returns what.
+    fn step(&mut self, rng: &mut Rng, oracle: &Mutex<Oracle>) -> &'static str {
+        let index = rng.usize(..MEMBERS);
+        let pattern = rng.usize(..PATTERNS.len());
+        let kind = if rng.u8(..3) == 0 { Kind::Fallback } else { Kind::Ordinary };
+        let Some(member) = &mut self.members[index] else {
+            self.start(index, &BTreeMap::from([(pattern, kind)]));
+            return "start";
         };
-        let expected: BTreeSet<_> = self.reachable().flat_map(offers).collect();
-        until("the caller knows the offers", || {
-            let mut known = BTreeSet::new();
-            for service in self.caller.services() {
-                known.extend(
-                    service.patterns.iter().map(|it| (service.addr.clone(), it.to_string())),
-                );
-            }
-            known == expected
-        });
-    }
-
-    /// Changes something about one provider, and returns what.
-    fn step(&mut self, rng: &mut fastrand::Rng, oracle: &Oracle) -> &'static str {
-        let index = rng.usize(..NAMES.len());
-        let pattern = rng.usize(..GENERAL);
-        let Some(mut provider) = self.providers[index].take() else {
-            let has_moved = rng.bool();
-            self.addresses[index] += if has_moved { 3 } else { 0 };
-            let service = self.start(index, server());
-            echo(&service, PATTERNS[pattern], &pattern.to_string());
-            let patterns = BTreeSet::from([pattern]);
-            self.providers[index] = Some(Provider { service, patterns, is_cut_off: false });
-            return if has_moved { "start at a new address" } else { "start" };
-        };
-        let is_last = !self.reachable().any(|other| other.patterns.contains(&pattern));
-        let what = match rng.usize(..9) {
-            _ if provider.is_cut_off => {
-                provider.is_cut_off = false;
+        match rng.usize(..14) {
+            _ if member.is_cut_off => {
+                member.is_cut_off = false;
                 "heal"
             }
-            0 => {
-                let _ = provider.service.leave(LONG);
-                return "leave";
+            0 | 1 if index != SEED => {
+                let _ = member.service.leave(LONG);
+                self.crash(index);
+                "leave"
             }
-            1 => {
-                provider.service.node().stop();
-                provider.service.close();
-                return "crash";
+            2 if index != SEED => {
+                self.crash(index);
+                "crash"
             }
-            2 => {
-                provider.is_cut_off = true;
+            3 if index != SEED => {
+                member.is_cut_off = true;
                 "cut"
             }
-            3 if provider.patterns.remove(&pattern) => {
-                if is_last {
-                    oracle.lock().remove(&pattern);
+            4 => {
+                self.crash(index);
+                self.start(index, &BTreeMap::new());
+                "restart as a caller"
+            }
+            5 => {
+                let actions = Vec::from_iter((0..MEMBERS).map(|index| self.crash(index)));
+                self.network.heal();
+                for (index, actions) in actions.iter().enumerate() {
+                    if let Some(actions) = actions.as_ref().filter(|_| index == SEED || rng.bool())
+                    {
+                        self.start(index, actions);
+                    }
                 }
-                provider.service.remove(PATTERNS[pattern]).unwrap();
-                until("it takes effect", || {
-                    !self.caller.absent().contains(&PATTERNS[pattern].parse().unwrap())
-                        && provider
-                            .service
-                            .absent()
-                            .iter()
-                            .all(|it| it.to_string() != PATTERNS[pattern])
-                });
+                "restart the cluster"
+            }
+            6..=8 if member.actions.remove(&pattern).is_some() => {
+                member.service.remove(PATTERNS[pattern]).unwrap();
                 "withdraw"
             }
-            4 if !provider.patterns.contains(&pattern) => {
-                let worker: Inbox = provider.service.worker_inbox(1, 1);
-                worker.add(PATTERNS[pattern], None).unwrap();
-                "crash a worker"
+            9 if oracle.lock().recorded.remove(&pattern) => {
+                member.service.retire(PATTERNS[pattern]).unwrap();
+                self.retired.insert(pattern);
+                "retire"
             }
             _ => {
-                echo(&provider.service, PATTERNS[pattern], &pattern.to_string());
-                provider.patterns.insert(pattern);
+                self.offer(index, pattern, kind);
                 "offer"
             }
-        };
-        self.providers[index] = Some(provider);
-        what
+        }
     }
 
     fn apply_cuts(&self) {
         self.network.heal();
-        let all = Vec::from_iter([1].into_iter().chain(self.addresses).map(address));
-        for provider in self.providers.iter().flatten().filter(|it| it.is_cut_off) {
-            for other in &all {
-                self.network.cut(provider.service.node().addr().socket_addr(), *other);
+        for member in self.members.iter().flatten().filter(|it| it.is_cut_off) {
+            for other in (0..MEMBERS).map(address) {
+                self.network.cut(member.service.node().addr().socket_addr(), other);
             }
         }
     }
 
-    /// Takes random steps, while another thread keeps calling. Returns the steps, and the calls that
-    /// ran a less specific action than the oracle allows.
-    fn run(&mut self, seed: u64, steps: usize) -> (Vec<&'static str>, Vec<String>) {
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let oracle = Oracle::default();
+    /// Waits until every reachable member knows who offers what, and has the records that are due.
+    /// Returns the patterns of those records.
+    fn settle(&self, mut recorded: BTreeSet<usize>) -> BTreeSet<usize> {
+        let hides_action = |pattern: usize| {
+            (pattern + 1..PATTERNS.len()).any(|it| self.kinds(it).contains(&Kind::Ordinary))
+        };
+        let offered = (0..PATTERNS.len()).filter(|it| !self.kinds(*it).is_empty());
+        recorded.extend(offered.filter(|it| hides_action(*it) && !self.retired.contains(it)));
+        let offers = |service: &Service| {
+            let mut all = service.services();
+            all.sort_by(|one, other| one.addr.cmp(&other.addr));
+            all
+        };
+        let own = |it: &Member| {
+            offers(&it.service).into_iter().find(|info| info.peer == Some(it.service.node().addr()))
+        };
+        let mut expected = Vec::from_iter(self.reachable().filter_map(own));
+        expected.sort_by(|one, other| one.addr.cmp(&other.addr));
+        let retired = BTreeSet::from_iter(self.retired.iter().map(|it| PATTERNS[*it].to_owned()));
+        for Member { service, .. } in self.reachable() {
+            service.wait_joined(LONG).unwrap();
+            until("it knows the offers and the records", || {
+                let keys = records(service);
+                offers(service) == expected
+                    && recorded.iter().all(|it| keys.iter().any(|key| key == PATTERNS[*it]))
+                    && BTreeSet::from_iter(service.retired().iter().map(ToString::to_string))
+                        == retired
+            });
+        }
+        recorded
+    }
+
+    /// Describes a call that fails or skips an action, although nothing is changing.
+    fn find_outage(&self) -> Option<String> {
+        for (best, message) in MESSAGES.iter().enumerate() {
+            let Some(next) = (best..PATTERNS.len()).find(|it| !self.kinds(*it).is_empty()) else {
+                continue;
+            };
+            let must_work = next == best || self.kinds(next).contains(&Kind::Fallback);
+            for member in self.reachable() {
+                match member.service.act::<Value>(*message) {
+                    Ok(result) if by(&result).starts_with(&next.to_string()) => {}
+                    Err(error) if !must_work && error.details().is_some() => {}
+                    other => return Some(format!("{message} gave {other:?} instead of {next}")),
+                }
+            }
+        }
+        None
+    }
+
+    /// Takes random steps, while another thread keeps calling.
+    fn run(&mut self, seed: u64, steps: usize) {
+        let mut rng = Rng::with_seed(seed);
+        let oracle = Mutex::new(Oracle::default());
         let is_over = AtomicBool::new(false);
-        let caller = self.caller.clone();
         let mut history = Vec::new();
         thread::scope(|scope| {
             let calling = scope.spawn(|| {
-                let mut wrong = Vec::new();
                 while !is_over.load(Ordering::SeqCst) {
-                    wrong.extend(check(&caller, &oracle));
+                    assert_eq!(oracle.lock().find_wrong_call(), None, "seed {seed}");
                     thread::sleep(ms(2));
                 }
-                wrong
             });
             let end = SetOnDrop(&is_over);
-            let mut wrong = Vec::new();
             for _ in 0..steps {
                 history.push(self.step(&mut rng, &oracle));
                 self.apply_cuts();
-                self.settle();
-                oracle.lock().extend(self.reachable().flat_map(|it| it.patterns.clone()));
-                wrong.extend(check(&caller, &oracle));
+                let before = oracle.lock().recorded.clone();
+                let recorded = self.settle(before);
+                let callers = self.reachable().map(|it| it.service.clone()).collect();
+                *oracle.lock() = Oracle { recorded, callers };
+                assert_eq!(oracle.lock().find_wrong_call(), None, "seed {seed}: {history:?}");
+                assert_eq!(self.find_outage(), None, "seed {seed}: {history:?}");
             }
             drop(end);
-            wrong.extend(calling.join().unwrap());
-            (history, wrong)
-        })
+            calling.join().unwrap();
+        });
     }
+}
 
-    /// Waits until every message goes to the best pattern that is on offer.
-    fn absences_end(&self) {
-        let offered: BTreeSet<_> = self.reachable().flat_map(|it| it.patterns.clone()).collect();
+impl Oracle {
+    /// Describes a call that runs an action which a recorded pattern hides, and isn't a fallback.
+    fn find_wrong_call(&self) -> Option<String> {
         for (best, message) in MESSAGES.iter().enumerate() {
-            let expected = offered.range(best..).next().unwrap_or(&GENERAL).to_string();
-            let what = format!("{message} goes to {expected}");
-            until(&what, || self.caller.act(*message).is_ok_and(|it: Value| by(&it) == expected));
+            let Some(least) = self.recorded.range(best..).next() else { continue };
+            for caller in &self.callers {
+                if let Ok(result) = caller.call(*message).timeout(ms(100)).send::<Value>()
+                    && by(&result).parse::<usize>().is_ok_and(|ordinary| ordinary > *least)
+                {
+                    return Some(format!("{message} ran {} instead of {least}", by(&result)));
+                }
+            }
         }
-        until("nothing is absent", || self.caller.absent().is_empty());
+        None
     }
 }
 
-fn address(port: u16) -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], port))
-}
-
-/// Makes each call once, and describes those that went wrong.
-fn check(caller: &Service, oracle: &Oracle) -> Vec<String> {
-    let mut wrong = Vec::new();
-    for (best, message) in MESSAGES.iter().enumerate() {
-        // The lock keeps a withdrawal from coming between the verdict and the call.
-        let oracle = oracle.lock();
-        let least = *oracle.range(best..).next().unwrap_or(&GENERAL);
-        if let Ok(result) = caller.call(*message).timeout(ms(100)).send::<Value>()
-            && by(&result).parse::<usize>().unwrap() > least
-        {
-            wrong.push(format!("{message} ran {} instead of {least}", by(&result)));
-        }
-    }
-    wrong
+fn address(index: usize) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], index as u16 + 1))
 }
 
 #[test]
 #[ignore = "slow"]
-fn no_call_runs_a_less_specific_action_while_a_better_one_is_absent() {
+fn only_a_fallback_stands_in_for_a_recorded_pattern_and_it_always_does() {
     let _others = with_others();
-    for seed in 0..6 {
-        let mut world = World::new(secs(3_600));
-        let (history, wrong) = world.run(seed, 30);
-        assert_eq!(wrong.first(), None, "seed {seed}: {history:?}");
-        // Within this test, only an operator can end them.
-        for member in world.caller.node().members(MemberFilter::in_state(MemberState::Failed)) {
-            world.caller.node().forget(member.peer).unwrap();
-        }
-        for pattern in world.caller.absent() {
-            world.caller.retire(pattern).unwrap();
-        }
-        world.absences_end();
-    }
-}
-
-#[test]
-#[ignore = "slow"]
-fn every_absence_ends_by_itself() {
-    let _others = with_others();
-    for seed in 0..6 {
-        let mut world = World::new(secs(2));
-        world.run(seed, 15);
-        world.absences_end();
+    for seed in 0..8 {
+        let mut world = World {
+            network: MemoryNetwork::new(),
+            disk: tempfile::tempdir().unwrap(),
+            members: Default::default(),
+            retired: BTreeSet::new(),
+        };
+        world.start(SEED, &BTreeMap::from([(PATTERNS.len() - 1, Kind::Ordinary)]));
+        world.run(seed, 40);
     }
 }

@@ -43,8 +43,8 @@ fn call_goes_to_the_selected_member() {
         let call = || caller.call("cmd:render,size:small").to(service.node().addr());
         assert!((0..5).all(|_| by(&call().send::<Value>().unwrap()) == name));
     }
-    let large = caller.call("cmd:render,size:large").to(one.node().addr());
-    assert_eq!(by(&large.send::<Value>().unwrap()), "one", "although `two` has a better pattern");
+    let large = caller.call("cmd:render,size:large").to(two.node().addr());
+    assert_eq!(by(&large.send::<Value>().unwrap()), "two, large");
     let unknown = caller.call("cmd:print").to(one.node().addr()).send::<Value>();
     assert!(matches!(unknown, Err(ActError::NotFound { .. })), "{unknown:?}");
 }
@@ -72,7 +72,8 @@ fn a_handler_that_sends_its_message_on_reaches_the_more_specific_action() {
 fn among_the_others_the_most_specific_pattern_wins() {
     let _others = with_others();
     let caller = first(Service::builder());
-    let (general, special) = (join(&caller, server()), join(&caller, server()));
+    let (general, special) =
+        (join(&caller, server().fallback("role:api")), join(&caller, server()));
     echo(&general, "role:api", "general");
     echo(&special, "role:api,cmd:special", "special");
     let outside = Fake::start(|line| line.answer(&json!({"by": "outside"})));

@@ -138,7 +138,7 @@ fn new_members_do_not_find_failed_providers() {
     let seed = caller.node().addr().to_string();
     let start = || server().gossip(alert().seed(seed.clone())).start().unwrap();
     let (lasting, failing) = (start(), start());
-    echo(&lasting, "a:1", "lasting");
+    crate::fallbacks::fall_back(&lasting, "a:1", "lasting");
     echo(&failing, "a:1,b:2", "failing");
     finds_offers(&caller, "a:1,b:2", 1);
     finds_offers(&lasting, "a:1,b:2", 1);

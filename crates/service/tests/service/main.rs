@@ -11,6 +11,9 @@ mod harness;
 
 mod absences;
 mod absences_at_random;
+mod fallbacks;
+mod records;
+mod retiring;
 mod addresses;
 mod bad_lines;
 mod bad_providers;

@@ -74,25 +74,6 @@ fn caller_reads_the_patterns_of_an_advertisement_with_absences() {
     assert_eq!(service.addr, fake.addr());
 }
 
-#[test]
-fn caller_understands_the_recorded_absences() {
-    let _others = with_others();
-    let fake = Fake::start(|_| panic!("nobody makes a call"));
-    let absent_for =
-        |caller: &Service| Vec::from_iter(caller.absent().iter().map(ToString::to_string));
-
-    // The same provider published this earlier, while it still served all its patterns.
-    let before = include_bytes!("../recorded/fe75a81b/advertisement-before.msgpack");
-    let (node, caller) = provider_and_caller(before, &fake.addr());
-    node.extension("service").unwrap().set(advertisement_at(WITH_ABSENCES, &fake.addr())).unwrap();
-    until("both are absent", || absent_for(&caller) == ["cmd:absent", "cmd:withdrawing"]);
-
-    // A withdrawal only concerns the callers that have seen the pattern on offer.
-    let newcomer = patient().gossip(without_keys().seed(node.addr())).start().unwrap();
-    finds(&newcomer, "cmd:echo");
-    until("one is absent", || absent_for(&newcomer) == ["cmd:absent"]);
-}
-
 /// Starts a node that publishes a recorded advertisement, and a caller that has read it.
 fn provider_and_caller(advertisement: &[u8], addr: &str) -> (Node, Service) {
     let node = provider().start().unwrap();

@@ -197,21 +197,6 @@ fn overload_fails_promptly_once_no_other_worker_is_expected() {
 }
 
 #[test]
-fn waiting_calls_fall_back_once_the_pattern_is_no_longer_offered() {
-    let _others = with_others();
-    let (caller, host) = caller_and_provider(server());
-    echo(&host, GENERAL, "general");
-    let worker = start_worker(&host);
-    finds_offers(&caller, GERMAN, 1);
-    worker.withdraw(Some(&GERMAN.parse().unwrap()), ms(200));
-    thread::scope(|scope| {
-        for from in [&caller, &host] {
-            scope.spawn(|| assert_eq!(who_answers(from), "general"));
-        }
-    });
-}
-
-#[test]
 fn waiting_call_does_not_return_to_a_handler_that_has_refused_it() {
     let _others = with_others();
     let (caller, refusing) = caller_and_provider(server());

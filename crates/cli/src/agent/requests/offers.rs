@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use grapevine_cluster::RecvTimeoutError;
 use grapevine_embed::whole_milliseconds;
-use grapevine_service::{Failure, Inbox, InboxError, Pattern, PrivateActions};
+use grapevine_service::{Failure, Inbox, InboxError, Interest, Pattern, PrivateActions};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -172,6 +172,11 @@ impl Offers {
             private.add_prior(pattern)?;
         }
         Ok(Reply::Fallbacks { fallbacks })
+    }
+
+    /// A client with private actions has a router of its own, which has to follow the routes.
+    pub fn interest(&self) -> Interest {
+        if self.private.is_some() { Interest::OffersAndRoutes } else { Interest::Offers }
     }
 
     /// Forwards the client's reply to the caller.

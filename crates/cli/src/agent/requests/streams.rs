@@ -5,6 +5,7 @@ use std::{io, iter, thread};
 
 use crossbeam_channel::{Receiver, TryRecvError, bounded, select_biased};
 use grapevine_cluster::{EventFilter, Topic};
+use grapevine_service::Interest;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -74,30 +75,30 @@ impl Stream {
 }
 
 impl Events {
-    pub fn open(self, agent: &Agent) -> Result<Stream, ReplyError> {
+    pub fn open(self, agent: &Agent, interest: Interest) -> Result<Stream, ReplyError> {
         agent.node.ensure_running()?;
         if !self.resume {
             // Subscribe before the earlier stream ends. A few events may then be written twice, but
             // none is lost.
-            return Ok(Stream::of_events(self.subscribe(agent)));
+            return Ok(Stream::of_events(self.subscribe(agent, interest)));
         }
         Ok(Stream::new(move |agent, client, writer| {
             if !wait_until_settled(agent, client) {
                 return Ok(());
             }
-            let events = self.subscribe(agent);
+            let events = self.subscribe(agent, interest);
             // This tells the reader to replace what it knows with the state that follows.
             writer.write(&line(&EventLine::Missed { count: 0 }))?;
             write_events(&events, client, writer)
         }))
     }
 
-    fn subscribe(self, agent: &Agent) -> events::Events {
+    fn subscribe(self, agent: &Agent, interest: Interest) -> events::Events {
         let mut filter = EventFilter::all().with_current_state();
         if let Some(prefix) = self.prefix {
             filter = filter.key_prefix(prefix);
         }
-        events::Events::new(agent.node.subscribe(filter), Some(&agent.service))
+        events::Events::with_interest(agent.node.subscribe(filter), &agent.service, interest)
     }
 }
 
