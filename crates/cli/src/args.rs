@@ -472,10 +472,15 @@ pub enum Command {
     TellAll(Box<CallArgs>),
     /// Tell every member that a pattern is gone for good.
     ///
-    /// While the providers of a pattern are away, its calls fail rather than run a less specific
-    /// action. This command ends that. If the pattern is still on offer, its calls go to less
-    /// specific actions as soon as its current providers have gone, so run it just before a release
-    /// that drops the pattern.
+    /// The cluster records each pattern that hides another action. While such a pattern has no
+    /// provider, its calls fail, unless the next best action is a fallback. Retiring the pattern
+    /// lets less specific actions take them.
+    ///
+    /// Current providers keep serving the pattern, but one that starts later undoes the retirement.
+    /// So run this after the last provider has stopped and, to avoid failed calls, also before.
+    ///
+    /// It waits until another member has a copy. The exit status is 1 if that takes more than 10
+    /// seconds, or if the agent has never seen the pattern. You can safely repeat it.
     Retire {
         /// The pattern, as `grapevine services` lists it.
         pattern: String,

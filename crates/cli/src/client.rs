@@ -216,6 +216,11 @@ pub fn accepted(reply: Object) -> Result<Object, Failure> {
     }
 }
 
+/// Whether the reply to `health` lists a feature.
+pub fn has_feature(health: &Object, feature: &str) -> bool {
+    health.items("features").filter_map(json_text::string).any(|it| it == feature)
+}
+
 /// Reads one field of a reply.
 pub fn field_of<T: DeserializeOwned>(reply: Object, field: &str) -> Result<T, Failure> {
     serde_json::from_str(reply.json(field).unwrap_or("null")).map_err(|error| {

@@ -34,8 +34,8 @@ const MAX_FILE_MIB: u64 = 128;
 const MAX_FILE_TOKENS: usize = 1 << 22;
 /// The lists whose entries are independent of each other, so that all sources add to them.
 const MERGED: [&str; 3] = ["set", "serve", "client"];
-/// Settings that only describe the node, and are common names for keys.
-const LABELS: [&str; 2] = ["name", "zone"];
+/// Settings that are common names for keys, and that leave nothing unprotected if they are missed.
+const COMMON_KEYS: [&str; 3] = ["name", "zone", "fallback"];
 /// The options that can change while the agent runs.
 const RELOADED: [&str; 2] = ["set", "log"];
 /// The agent's own options that are logged at startup. The node and the service log theirs.
@@ -281,7 +281,7 @@ impl File {
         for setting in appended::find(table.get_ref(), &text, &known) {
             let line = line(setting.offset);
             let advice = setting.advice();
-            if !LABELS.contains(&setting.name) {
+            if !COMMON_KEYS.contains(&setting.name) {
                 return Err(file.at(line, &advice));
             }
             log::warn!("{}, line {line}: publishing `{}`; {advice}", file.path, setting.name);

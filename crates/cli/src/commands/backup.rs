@@ -7,6 +7,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::io::{self, Write};
 
+use grapevine_cluster::support::is_route;
 use grapevine_embed::value_from_json;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,8 @@ pub struct Contents {
     pub entries: Vec<ImportedEntry>,
     /// The number of other entries, whose TTL has run out since the backup.
     pub expired: usize,
+    /// The number of records of routes, which are left out so that they can't undo a retirement.
+    pub routes: usize,
     /// The entries' fields that are misspelled, or that a later version has added.
     pub unknown_fields: BTreeSet<String>,
     /// The size and the place of the largest value that was written by hand. Unlike exported ones,
@@ -118,7 +121,9 @@ pub fn parse(text: &[u8], now_ms: u64) -> Result<Contents, String> {
         let msgpack = exact_value(entry).map_err(|problem| locate(&problem))?;
         let age_ms = entry.listed_ms.map(|listed_ms| now_ms.saturating_sub(listed_ms));
         let ttl_ms = entry.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(age_ms.unwrap_or(0)));
-        if age_ms.is_some() && ttl_ms == Some(0) {
+        if is_route(&entry.key) {
+            contents.routes += 1;
+        } else if age_ms.is_some() && ttl_ms == Some(0) {
             contents.expired += 1;
         } else {
             if entry.written_ms.is_none() {

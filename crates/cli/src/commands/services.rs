@@ -1,21 +1,28 @@
-//! The `services` and `act` commands, and the service counters in `stats`.
+//! The `services`, `retire` and `act` commands, and the service counters in `stats`.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use grapevine_service::{self as service, Pattern, json};
 use serde_json::{Map, Value};
 
-use super::{aligned, counters, heading, json_of, print, show};
+use super::shared_write::error_reply;
+use super::{aligned, counters, heading, json_of, nothing, print};
 use crate::args::{ActArgs, CallArgs, ClientArgs};
-use crate::client::{Client, Field};
+use crate::client::{Client, Field, has_feature, refused_or_too_old};
 use crate::failure::Failure;
 use crate::json_text::{self, Object};
-use crate::logging::note;
 use crate::plain::{self, printable, printable_json};
+use crate::protocol::{ROUTES, ReplyError};
 use crate::table::Cell;
-use grapevine_embed::whole_milliseconds;
+use grapevine_embed::{unix_milliseconds, whole_milliseconds};
 
-/// The members that offer actions, with one pattern per line, and then the absent patterns.
+/// How late an agent may start a retirement. This covers its wait for the join, and ends before the
+/// command gives up.
+const RETIRE_DEADLINE: Duration = Duration::from_secs(12);
+
+/// The members that offer actions, with one pattern per line, and then the absent and retired
+/// patterns.
 pub fn list(reply: &Object) -> Vec<String> {
     let mut rows = vec![heading(&["NAME", "ADDRESS", "PATTERN"], &[])];
     for service in reply.get("services").as_array().into_iter().flatten() {
@@ -24,14 +31,21 @@ pub fn list(reply: &Object) -> Vec<String> {
             .as_str()
             .map_or("-".to_owned(), |peer| format!("{}{mark}", printable(peer)));
         let addr = printable(service["addr"].as_str().unwrap_or_default());
-        for pattern in
-            service["patterns"].as_array().into_iter().flatten().filter_map(Value::as_str)
-        {
-            rows.push([&peer, &addr, &printable(pattern)].map(Cell::left).to_vec());
+        let patterns =
+            |field: &str| service[field].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let fallbacks = BTreeSet::from_iter(patterns("fallbacks"));
+        for pattern in patterns("patterns") {
+            let mut row = [&peer, &addr, &printable(pattern)].map(Cell::left).to_vec();
+            if fallbacks.contains(pattern) {
+                row.push(Cell::left("(fallback)"));
+            }
+            rows.push(row);
         }
     }
-    for pattern in reply.items("absent").filter_map(json_text::string) {
-        rows.push(["-", "(absent)", &printable(&pattern)].map(Cell::left).to_vec());
+    for state in ["absent", "retired"] {
+        for pattern in reply.items(state).filter_map(json_text::string) {
+            rows.push(["-", &format!("({state})"), &printable(&pattern)].map(Cell::left).to_vec());
+        }
     }
     aligned(&rows)
 }
@@ -40,12 +54,20 @@ pub fn list(reply: &Object) -> Vec<String> {
 pub fn retire(pattern: &str, args: &ClientArgs) -> Result<(), Failure> {
     let pattern =
         Pattern::from_typed(pattern).map_err(|error| Failure::Usage(error.to_string()))?;
-    show(args, "retire", &[("pattern", pattern.to_string().into())], |reply| {
-        if reply.get("known") == false {
-            note("this agent knows no such pattern; compare it with `grapevine services`");
-        }
-        Vec::new()
-    })
+    let mut client = Client::connect(args.agent.control.as_deref())?;
+    let mut fields = vec![("pattern", pattern.to_string().into())];
+    if has_feature(&client.request("health", &[])?, ROUTES) {
+        fields.push(("deadline_ms", unix_milliseconds(SystemTime::now() + RETIRE_DEADLINE).into()));
+    }
+    // The usual timeout is left for the confirmation.
+    client.allow(RETIRE_DEADLINE)?;
+    let mut reply = client.exchange("retire", &fields)?;
+    // An older agent reports an unknown pattern as a success.
+    if reply.get("known") == false {
+        let error = grapevine_cluster::Error::unknown_pattern(pattern.to_string(), Vec::new());
+        reply = error_reply(&ReplyError::from(error));
+    }
+    print(args, reply, refused_or_too_old, nothing)
 }
 
 /// Calls an action, and prints its result.

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use grapevine_cluster::Value;
-use grapevine_cluster::support::value_too_large;
+use grapevine_cluster::support::{ROUTES_PREFIX, is_route, value_too_large};
 use grapevine_embed::{unix_milliseconds, whole_milliseconds};
 
 use super::discovery::shared_view::SharedView;
@@ -95,13 +95,16 @@ fn delete(key: String, if_version: Option<String>, args: &SharedWriteArgs) -> Re
 }
 
 fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
-    let backup::Contents { entries, expired, unknown_fields, largest_by_hand } =
+    let backup::Contents { entries, expired, routes, unknown_fields, largest_by_hand } =
         match read_backup(file) {
             Ok(contents) => contents,
             Err(failure) => return refuse_input(args, failure),
         };
     for field in unknown_fields {
         note(&format!("ignoring the field `{field}`, which is misspelled or from a later version"));
+    }
+    if routes > 0 {
+        note(&format!("ignoring the keys under {ROUTES_PREFIX}, which could undo a retirement"));
     }
     let count = entries.len();
     let mut reply = shared_write::run(args, None, |writer| {
@@ -201,13 +204,20 @@ fn read_backup(file: &Path) -> Result<backup::Contents, Failure> {
 }
 
 fn export(prefix: &str, allow_stale: bool, agent: &ControlArgs) -> Result<(), Failure> {
+    if is_route(prefix) {
+        return Err(Failure::Failed(format!(
+            "backups leave out the keys under {ROUTES_PREFIX}; to see them, use `shared list`"
+        )));
+    }
     let mut client = Client::connect(agent.control.as_deref())?;
     let fields = [("prefix", prefix.into()), ("backup", (!allow_stale).into())];
     let reply = client.exchange("shared_export", &fields)?;
     if let Some(error) = reply.object("error") {
         return Err(refused(&error));
     }
-    let entries: Vec<ExportedEntry> = field_of(reply, "entries")?;
+    let mut entries: Vec<ExportedEntry> = field_of(reply, "entries")?;
+    // An older agent lists them like any other key.
+    entries.retain(|entry| !is_route(&entry.key));
     if entries.is_empty() && !prefix.is_empty() {
         return Err(Failure::Failed(format!(
             "no shared key starts with {prefix:?}; to write a file, use `shared export > FILE`"

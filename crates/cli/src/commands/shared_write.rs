@@ -11,9 +11,9 @@ use nix::unistd::{Uid, User};
 use serde_json::json;
 
 use crate::args::SharedWriteArgs;
-use crate::client::{Client, Field, refused};
+use crate::client::{Client, Field, has_feature, refused};
 use crate::failure::Failure;
-use crate::json_text::{self, Object};
+use crate::json_text::Object;
 use crate::protocol::{ReplyError, SHARED_EDITS};
 
 /// No agent waits longer.
@@ -159,8 +159,7 @@ fn converse(
     if health.has("error") {
         return Ok(health);
     }
-    let has_shared_edits =
-        health.items("features").filter_map(json_text::string).any(|it| it == SHARED_EDITS);
+    let has_shared_edits = has_feature(&health, SHARED_EDITS);
     if needs_shared_edits && !has_shared_edits {
         return Ok(new_error("bad_request", TOO_OLD));
     }

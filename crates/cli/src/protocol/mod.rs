@@ -29,9 +29,11 @@ pub const STATES: [&str; 4] = ["joining", "alive", "failed", "left"];
 /// The feature of an agent that has conditions, notes, deadlines and a history for shared keys, and
 /// imports values in pieces.
 pub const SHARED_EDITS: &str = "shared_edits";
+/// The feature of an agent that supports fallbacks, and whose `retire` takes a deadline.
+pub const ROUTES: &str = "routes";
 
 /// What `health` lists for clients, because an agent refuses a request with a field that it lacks.
-pub const FEATURES: &[&str] = &[SHARED_EDITS];
+pub const FEATURES: &[&str] = &[SHARED_EDITS, ROUTES];
 
 /// The time that clients have to reconnect to a new agent, and to offer their patterns again.
 pub const RESTORE_TIME: Duration = Duration::from_secs(1);

@@ -225,6 +225,7 @@ fn perform(service: &Service, row: &Row) -> Result<Value, Code> {
         "join" => node.join([key], Duration::from_millis(20)).map(|()| Value::Null)?,
         "act" => service.act(key)?,
         "tell_all" => json!(service.call(key).tell_all()?),
+        "retire" => service.retire(key).map(|()| Value::Null)?,
         other => panic!("unknown operation {other}"),
     })
 }

@@ -9,7 +9,7 @@ use grapevine_service::{self as service, ActError, ServiceInfo};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::agent::requests::joining::{Query, WhileJoining, wait_time};
+use crate::agent::requests::joining::{Query, WhileJoining, check_deadline, time_until, wait_time};
 use crate::agent::requests::waits::{MAX_WAIT, Outcome};
 use crate::agent::running::Agent;
 use crate::agent::state::ledger::Kind;
@@ -134,6 +134,7 @@ pub struct Services {}
 pub struct Retire {
     pattern: grapevine_service::Pattern,
     timeout_ms: Option<u64>,
+    deadline_ms: Option<u64>,
 }
 
 /// The default timeout of `ping`.
@@ -232,9 +233,14 @@ impl Query for Services {
     }
 }
 
-pub fn retire(Retire { pattern, timeout_ms }: Retire) -> Outcome {
+pub fn retire(Retire { pattern, timeout_ms, deadline_ms }: Retire) -> Outcome {
     Outcome::wait(move |agent, client| {
-        client.wait_for_join(agent, client.time_left(wait_time(timeout_ms)))?;
+        let patience = client.time_left(wait_time(timeout_ms)).min(time_until(deadline_ms));
+        let joined = client.wait_for_join(agent, patience).map_err(ReplyError::from);
+        joined.and_then(|()| check_deadline(deadline_ms)).map_err(ReplyError::unwritten)?;
+        if client.is_gone() {
+            return Err(ReplyError::new("timed_out", "the request was canceled").unwritten());
+        }
         agent.service.retire(pattern)?;
         Ok(Reply::Retired { known: true })
     })

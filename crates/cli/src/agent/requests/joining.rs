@@ -4,9 +4,10 @@
 //! that view, its clients would conclude that every service is gone and that they own every key.
 
 use std::str::FromStr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use grapevine_cluster::Node;
+use grapevine_embed::unix_milliseconds;
 use serde::de::DeserializeOwned;
 
 use crate::agent::requests::waits::{MAX_WAIT, Outcome};
@@ -87,6 +88,24 @@ impl<Q: Query> WhenJoined<Q> {
 /// How long a request with this `timeout_ms` field waits.
 pub fn wait_time(timeout_ms: Option<u64>) -> Duration {
     timeout_ms.map_or(JOIN_WAIT, Duration::from_millis).min(MAX_WAIT)
+}
+
+/// The time until a `deadline_ms`. A timeout would only start once the agent reads the request,
+/// however long the agent was paused before.
+pub fn time_until(deadline_ms: Option<u64>) -> Duration {
+    let now_ms = unix_milliseconds(SystemTime::now());
+    let left = |deadline: u64| Duration::from_millis(deadline.saturating_sub(now_ms));
+    deadline_ms.map_or(Duration::MAX, left)
+}
+
+/// Refuses a write whose client has stopped waiting for it.
+pub fn check_deadline(deadline_ms: Option<u64>) -> Result<(), ReplyError> {
+    if time_until(deadline_ms).is_zero() {
+        let text = "the deadline passed before the agent got to the request; check whether the \
+                    agent or its client was suspended or overloaded, or has another clock";
+        return Err(ReplyError::new("timed_out", text));
+    }
+    Ok(())
 }
 
 /// Reads a number or a boolean. Serde would repeat an invalid value in its error, and in a keyring

@@ -5,15 +5,16 @@
 //! answers reads from its saved keys instead, and rejects writes and backups.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
+use grapevine_cluster::support::is_route;
 use grapevine_cluster::{Error, SetOptions, SharedEdit, SharedKeys, SharedWrite, Topic, Value};
-use grapevine_embed::{unix_milliseconds, value_for};
+use grapevine_embed::value_for;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::agent::requests::import::Import;
-use crate::agent::requests::joining::{WhenJoined, wait_time};
+use crate::agent::requests::joining::{WhenJoined, check_deadline, time_until, wait_time};
 use crate::agent::requests::order::{Lane, Order, Ticket};
 use crate::agent::requests::requester::Requester;
 use crate::agent::requests::waits::Wait;
@@ -220,7 +221,7 @@ impl Task {
     /// Carries out the request if that takes no waiting.
     pub fn attempt(self, agent: &Agent, order: &Order) -> Result<Attempt, ReplyError> {
         if let Some(terms) = self.operation.terms() {
-            terms.check_deadline()?;
+            check_deadline(terms.deadline_ms)?;
         }
         if self.lane() == Lane::Keys
             && let Some(error) = offline_error(agent)
@@ -309,23 +310,6 @@ impl Terms {
         self.if_version.iter().chain(&self.note).map(String::len).sum()
     }
 
-    /// The time until the deadline. A timeout would only start once the agent reads the request,
-    /// however long the agent was paused before.
-    fn time_left(&self) -> Duration {
-        let now_ms = unix_milliseconds(SystemTime::now());
-        let left = |deadline: u64| Duration::from_millis(deadline.saturating_sub(now_ms));
-        self.deadline_ms.map_or(Duration::MAX, left)
-    }
-
-    fn check_deadline(&self) -> Result<(), ReplyError> {
-        if self.time_left().is_zero() {
-            let text = "the deadline passed before the agent got to the request; check whether the \
-                        agent or its client was suspended or overloaded, or has another clock";
-            return Err(ReplyError::new("timed_out", text));
-        }
-        Ok(())
-    }
-
     fn log(&self, agent: &Agent, verb: &'static str, key: &str, lifetime: Lifetime) {
         if let Some(log) = &agent.write_log {
             log.record(self.by, verb, key, lifetime, self.note.as_deref());
@@ -337,7 +321,7 @@ impl Terms {
         shared: &'a SharedKeys,
         key: &'a str,
     ) -> Result<SharedEdit<'a>, ReplyError> {
-        self.check_deadline()?;
+        check_deadline(self.deadline_ms)?;
         let mut edit = shared.edit(key);
         if let Some(version) = &self.if_version {
             edit = edit.if_version(version);
@@ -408,7 +392,8 @@ impl Operation {
         ticket: Ticket,
         timeout: Duration,
     ) -> Result<Progress, ReplyError> {
-        let patience = self.terms().map_or(timeout, |terms| terms.time_left().min(timeout));
+        let patience =
+            self.terms().map_or(timeout, |terms| time_until(terms.deadline_ms).min(timeout));
         let deadline = Instant::now() + patience;
         client.wait_for_shared_keys(agent, client.time_left(timeout).min(patience))?;
         if let Some(error) = offline_error(agent) {
@@ -455,9 +440,9 @@ impl Operation {
                 Progress::Written(write)
             }
             Operation::Import { import, terms } => {
-                terms.check_deadline()?;
+                check_deadline(terms.deadline_ms)?;
                 let write = import.write(shared, terms.note.as_deref())?;
-                for (key, lifetime) in import.keys() {
+                for (key, lifetime) in import.keys().filter(|(key, _)| !is_route(key)) {
                     terms.log(agent, "imported", key, lifetime);
                 }
                 Progress::Written(write)
@@ -474,7 +459,9 @@ impl Operation {
                 Progress::Done(shared.lost_writes(&prefix).ok_or(Error::Stopped)?.into())
             }
             Operation::Export { prefix, is_backup } => {
-                let entries = shared.list(&prefix).into_iter().map(Into::into).collect();
+                let mut entries = shared.list(&prefix);
+                entries.retain(|entry| !(is_backup && is_route(&entry.key)));
+                let entries = entries.into_iter().map(Into::into).collect();
                 // A node that has stopped no longer receives changes.
                 agent.node.ensure_running()?;
                 if is_backup && let Some(reason) = shared.stale_reason() {

@@ -1,64 +1,226 @@
-//! Workers that stop, and operators who retire their patterns.
+//! Patterns that outlive their providers, fallbacks, and operators who retire patterns.
 
-use serde_json::json;
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixListener;
+use std::{fs, thread};
 
-use super::{calling, failure, knows, result, serve, serving};
-use crate::harness::until;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{calling, failure, knows, result, send, serve, serving};
+use crate::harness::agent::free_address;
+use crate::harness::conversation::refusal;
+use crate::harness::{Agent, all_alive, run, until};
 
 const PURGE: &str = "cmd:purge=echo '[\"general\"]'";
 const DRY: &str = "cmd:purge,dry:true";
+const ROUTES: &str = "grapevine/.routes/";
+const RECORD: &str = "grapevine/.routes/cmd:purge,dry:true";
 
 #[test]
 fn pattern_of_a_disconnected_worker_is_absent_until_it_is_retired() {
-    let host = serving(&[PURGE], &[]);
-    let mut worker = host.connect();
-    serve(&mut worker, DRY);
-    let caller = calling(&host, &["cmd:purge", DRY]);
-    drop(worker);
-    knows(&caller, &host.peer, &["cmd:purge"]);
+    let host = with_absent_pattern();
+    let caller = calling(&host, &["cmd:purge"]);
     for agent in [&host, &caller] {
         let error = agent.run(&["act", DRY]).failed();
-        assert!(error.contains(&format!("{DRY:?}")) && error.contains("retire"), "{error}");
-        assert_eq!(agent.connect().done(json!({"do": "services"}))["absent"], json!([DRY]));
-        assert!(agent.run(&["services"]).done().contains("(absent)"));
+        assert!(error.contains(&format!("{DRY:?}")), "{error}");
+        assert!(error.contains("retire") && error.contains("fallback"), "{error}");
+        assert_eq!(services(agent)["absent"], json!([DRY]));
+        assert!(line_of(agent, DRY).contains("(absent)"));
     }
 
-    assert!(caller.run(&["retire", "cmd:prune"]).err.contains("no such pattern"));
-    assert_eq!(caller.run(&["retire", "dry:true,cmd:purge"]).done(), "");
+    let error = caller.run(&["retire", "cmd:purge,dry:ture"]).failed();
+    assert!(error.contains(DRY), "{error}");
+    for _ in 0..2 {
+        assert_eq!(caller.run(&["retire", "dry:true,cmd:purge"]).done(), "");
+    }
     for agent in [&host, &caller] {
-        agent.logs("no longer absent, because they were retired");
+        until("it is retired", || services(agent)["retired"] == json!([DRY]));
+        assert_eq!(services(agent).get("absent"), None);
+        assert!(line_of(agent, DRY).contains("(retired)"));
         assert_eq!(result(&mut agent.connect(), DRY), json!(["general"]));
     }
 }
 
 #[test]
-fn only_the_withdrawal_of_one_pattern_retires_it() {
+fn no_kind_of_withdrawal_retires_a_pattern() {
     let host = serving(&[PURGE], &[]);
-    let (mut worker, mut caller) = (host.connect(), host.connect());
-    serve(&mut worker, DRY);
-    worker.done(json!({"do": "withdraw", "pattern": DRY}));
-    assert_eq!(result(&mut caller, DRY), json!(["general"]));
-
-    serve(&mut worker, DRY);
-    worker.done(json!({"do": "withdraw"}));
-    assert_eq!(failure(&mut caller, DRY).0, "act_not_found");
+    let mut worker = host.connect();
+    let mut caller = host.connect();
+    for withdrawal in [
+        json!({"do": "withdraw", "pattern": DRY}),
+        json!({"do": "withdraw", "pattern": DRY, "stop": true}),
+        json!({"do": "withdraw"}),
+    ] {
+        serve(&mut worker, DRY);
+        worker.done(withdrawal);
+        assert_eq!(failure(&mut caller, DRY).0, "act_not_found");
+    }
     drop(worker);
-    assert_eq!(failure(&mut caller, DRY).0, "act_not_found");
-
-    // An application may have a connection for each pattern, and another for its requests.
     caller.done(json!({"do": "withdraw", "pattern": DRY}));
-    assert_eq!(result(&mut caller, DRY), json!(["general"]));
+    assert_eq!(failure(&mut caller, DRY).0, "act_not_found");
 }
 
 #[test]
-fn withdrawal_before_a_disconnection_is_part_of_the_stop() {
+fn option_variable_and_file_declare_fallbacks() {
+    let folder = TempDir::new().unwrap();
+    let file = folder.path().join("agent.toml");
+    fs::write(&file, "fallback = ['cmd:other', 'cmd:purge']\n").unwrap();
+    let args = ["--listen", "127.0.0.1:0", "--serve", PURGE];
+    for host in [
+        serving(&[PURGE], &["--fallback", "cmd:purge", "--fallback", "cmd:other"]),
+        serving(&[PURGE], &["--config", file.to_str().unwrap()]),
+        Agent::start_after(&args, |it| _ = it.env("GRAPEVINE_FALLBACK", "cmd:other;cmd:purge")),
+    ] {
+        let mut worker = host.connect();
+        serve(&mut worker, DRY);
+        serve(&mut worker, "cmd:other");
+        assert_eq!(services(&host)["services"][0]["fallbacks"], json!(["cmd:other", "cmd:purge"]));
+        assert!(line_of(&host, "cmd:other").ends_with("(fallback)"));
+        assert!(line_of(&host, DRY).ends_with(DRY));
+        worker.done(json!({"do": "withdraw", "linger_ms": 60_000}));
+        assert_eq!(result(&mut host.connect(), DRY), json!(["general"]));
+    }
+}
+
+#[test]
+fn key_called_fallback_is_still_published() {
+    let folder = TempDir::new().unwrap();
+    let file = folder.path().join("agent.toml");
+    fs::write(&file, "[set]\nfallback = 'cmd:purge'\n").unwrap();
+    let host = serving(&[PURGE], &["--config", file.to_str().unwrap()]);
+    assert_eq!(host.run(&["get", "fallback"]).done(), "cmd:purge\n");
+    assert_eq!(services(&host)["services"][0].get("fallbacks"), None);
+    host.logs("publishing `fallback`");
+}
+
+#[test]
+fn backups_leave_records_out() {
+    let host = with_absent_pattern();
+    host.run(&["shared", "set", "grapevine/mine", "1"]).done();
+    for prefix in ["", "grapevine/"] {
+        let backup = host.run(&["shared", "export", prefix]).done();
+        assert!(backup.contains("grapevine/mine") && !backup.contains(ROUTES), "{backup}");
+    }
+    let error = host.run(&["shared", "export", ROUTES, "--allow-stale"]).failed();
+    assert!(error.contains("backups leave out"), "{error}");
+    let reply = host.connect().done(json!({"do": "shared_export", "prefix": ROUTES}));
+    assert_eq!(reply["entries"], json!([]));
+}
+
+#[test]
+fn import_neither_restores_nor_counts_records() {
+    let host = with_absent_pattern();
+    let listed = host.run(&["shared", "list", ROUTES, "--json"]).done();
+    let mut backup: Value = listed.parse().unwrap();
+    assert_eq!(backup["entries"][0]["key"], RECORD);
+    backup["entries"].as_array_mut().unwrap().push(json!({"key": "flag", "value": 1}));
+    let file = host.folder.path().join("backup.json");
+    fs::write(&file, backup.to_string()).unwrap();
+
+    host.run(&["retire", DRY]).done();
+    let ended = host.run(&["shared", "import", file.to_str().unwrap()]);
+    assert!(ended.err.contains(ROUTES), "{ended:?}");
+    assert_eq!((ended.status, &*ended.out), (Some(0), &b"imported 1 key\n"[..]));
+    assert_eq!(services(&host)["retired"], json!([DRY]));
+}
+
+#[test]
+fn operator_can_delete_a_record() {
+    let host = with_absent_pattern();
+    host.run(&["retire", DRY]).done();
+    host.run(&["shared", "delete", RECORD]).done();
+    assert_eq!(services(&host).get("retired"), None);
+    assert_eq!(result(&mut host.connect(), DRY), json!(["general"]));
+}
+
+#[test]
+fn stats_count_unrecorded_patterns() {
+    let stats = serving(&[PURGE], &[]).run(&["stats"]).done();
+    assert!(stats.contains("service unrecorded_patterns"), "{stats}");
+}
+
+#[test]
+fn retirement_does_not_start_after_its_deadline() {
+    let host = with_absent_pattern();
+    let reply = host.connect().ask(json!({"do": "retire", "pattern": DRY, "deadline_ms": 1}));
+    refusal("timed_out", &reply);
+    assert_eq!(reply["error"]["not_run"], true);
+    assert_eq!(services(&host)["absent"], json!([DRY]));
+}
+
+#[test]
+fn canceled_retirement_does_not_start_after_the_join() {
+    let host = with_absent_pattern();
+    let joining = Agent::start(&["--seed", &free_address()]);
+    let mut talk = joining.connect();
+    send(&mut talk, "r", json!({"do": "retire", "pattern": DRY, "timeout_ms": 600_000}));
+    send(&mut talk, "c", json!({"do": "cancel", "request": "r"}));
+    let replies = [talk.reply(), talk.reply()];
+    let reply = replies.iter().find(|reply| reply["id"] == "r").unwrap();
+    assert_eq!(reply["error"]["not_run"], true);
+    talk.done(json!({"do": "join", "seeds": [host.peer]}));
+    assert_eq!(services(&joining)["absent"], json!([DRY]));
+}
+
+#[test]
+#[ignore = "slow"]
+fn retire_fails_without_a_confirmation() {
+    // An agent that has noticed the failure of its only peer needs no confirmation.
+    until("the retirement comes first", || {
+        let host = with_absent_pattern();
+        let peer = Agent::join(&host, &[]);
+        all_alive(&[&host, &peer]);
+        peer.process.pause();
+        let ended = host.run(&["retire", DRY, "--json"]);
+        assert_eq!(services(&host)["retired"], json!([DRY]));
+        if ended.status == Some(0) {
+            return false;
+        }
+        refusal("not_replicated", &serde_json::from_slice(&ended.out).unwrap());
+        true
+    });
+}
+
+#[test]
+fn pattern_that_an_older_agent_does_not_know_is_an_error() {
+    let folder = TempDir::new().unwrap();
+    let control = folder.path().join("older");
+    let listener = UnixListener::bind(&control).unwrap();
+    let older = thread::spawn(move || {
+        let (mut client, _) = listener.accept().unwrap();
+        let mut last_request = Value::Null;
+        for line in BufReader::new(client.try_clone().unwrap()).lines() {
+            last_request = line.unwrap().parse().unwrap();
+            writeln!(client, r#"{{"ok":true,"known":false}}"#).unwrap();
+        }
+        last_request
+    });
+    let ended = run(&["retire", DRY, "--json", "--control", control.to_str().unwrap()]);
+    assert_eq!(ended.status, Some(1));
+    refusal("unknown_pattern", &serde_json::from_slice(&ended.out).unwrap());
+    assert_eq!(older.join().unwrap(), json!({"do": "retire", "pattern": DRY}));
+}
+
+/// Starts an agent that serves `cmd:purge`, and has recorded [`DRY`] before its worker went.
+fn with_absent_pattern() -> Agent {
     let host = serving(&[PURGE], &[]);
     let mut worker = host.connect();
     serve(&mut worker, DRY);
-    // The linger makes sure that the disconnection comes in time.
-    worker.done(json!({"do": "withdraw", "pattern": DRY, "linger_ms": 2_000}));
+    until("it is recorded", || {
+        worker.ask(json!({"do": "shared_get", "key": RECORD}))["ok"] == true
+    });
     drop(worker);
-    let mut caller = host.connect();
-    until("it is absent", || caller.done(json!({"do": "services"}))["absent"] == json!([DRY]));
-    assert_eq!(failure(&mut caller, DRY).0, "act_not_found");
+    knows(&host, &host.peer, &["cmd:purge"]);
+    host
+}
+
+fn services(agent: &Agent) -> Value {
+    agent.run(&["services", "--json"]).done().parse().unwrap()
+}
+
+/// The line for a pattern in the output of `services`.
+fn line_of(agent: &Agent, pattern: &str) -> String {
+    let table = agent.run(&["services"]).done();
+    table.lines().find(|line| line.contains(pattern)).expect(&table).to_owned()
 }
