@@ -205,3 +205,18 @@ tests:
               description: "It has missed deletions that the cluster has forgotten, and is not ready until you decide. On that host, list the keys with `grapevine shared withheld`, then add `keep KEY` or `drop KEY`. Without an agent there, set or delete each key that its log names on another member."
       - eval_time: 3m
         alertname: GrapevineSharedKeysWithheld
+  - name: patterns that stay unrecorded, and one that only waits for its record
+    interval: 1m
+    input_series:
+      - {series: 'grapevine_service_unrecorded_patterns{instance="a"}', values: "0 2x8 0"}
+      - {series: 'grapevine_service_unrecorded_patterns{instance="b"}', values: "0x4 1 1 1 0x2"}
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: GrapevinePatternsUnrecorded
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations:
+              summary: a cannot record 2 pattern(s) that hide its actions
+              description: "If it restarts while they have no provider, their calls may run a less specific action. Its log names them, and says why."
+      - eval_time: 10m
+        alertname: GrapevinePatternsUnrecorded

@@ -148,6 +148,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot keep up with the cluster's write rate"
           description: "Changes are arriving late, and keys with a TTL may expire. Write less often, or raise `send_budget`."
+      - alert: GrapevinePatternsUnrecorded
+        expr: grapevine_service_unrecorded_patterns > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot record {{ $value }} pattern(s) that hide its actions"
+          description: "If it restarts while they have no provider, their calls may run a less specific action. Its log names them, and says why."
       - alert: GrapevineCallsFail
         expr: rate(grapevine_service_call_errors_total[5m]) / rate(grapevine_service_calls_total[5m]) > 0.05
         for: 5m
