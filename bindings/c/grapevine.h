@@ -37,7 +37,8 @@
  *
  * Signals: As with poll(), a signal handler that runs on a waiting thread ends the wait, with the
  * code "interrupted". The exceptions all have a time limit: gv_act, gv_act_with, gv_act_all,
- * gv_tell_all, gv_ping, gv_leave and gv_close. For a call that can be interrupted, use gv_act_soon.
+ * gv_tell_all, gv_ping, gv_retire, gv_leave and gv_close. For a call that can be interrupted, use
+ * gv_act_soon.
  *
  * Threads: Every handle is safe to use from several threads, even while one of them frees it. Using
  * a freed handle fails with the code "closed". The library never calls back into your code, and its
@@ -614,6 +615,12 @@ int gv_wait_for(gv_node *node, const char *message, int timeout);
  */
 gv_calls *gv_offer(gv_node *node, const char *pattern);
 
+/*
+ * Like gv_offer, for a fallback: an action that can handle every message that it matches. If it is
+ * the next best action, it takes a more specific pattern's calls as soon as that has no provider.
+ */
+gv_calls *gv_offer_fallback(gv_node *node, const char *pattern);
+
 /* Returns a descriptor that is readable while calls are queued. See gv_events_fd. */
 gv_fd gv_calls_fd(const gv_calls *calls);
 
@@ -638,9 +645,20 @@ int gv_reply_error_with(gv_calls *calls, uint64_t id, const char *code, const ch
  * member. Calls that you have read but not answered may have run, so their callers get
  * "connection_lost", unless the calls are idempotent.
  *
- * Less specific actions then get the pattern's calls, unless the node stops within 250 ms.
+ * If this was the last offer of a pattern that hides another action, its calls fail with
+ * "act_not_found" until you call gv_retire, unless that action is a fallback.
  */
 void gv_withdraw(gv_calls *calls);
+
+/*
+ * Tells every member that a pattern is gone for good, so that less specific actions may take its
+ * calls. A provider that starts later undoes that, so call this after the last one has stopped.
+ *
+ * It waits up to 10 seconds until another member has a copy, and otherwise fails with
+ * "not_replicated", although the pattern is retired. It fails with "unknown_pattern" if this node
+ * has never seen the pattern. You can safely repeat it.
+ */
+int gv_retire(gv_node *node, const char *pattern);
 
 #ifdef __cplusplus
 }

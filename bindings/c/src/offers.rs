@@ -4,8 +4,8 @@ use std::ffi::{c_char, c_int};
 use std::ptr::{null, null_mut};
 
 use grapevine_cluster::Pollable;
-use grapevine_embed::whole_milliseconds;
-use grapevine_service::{Failure, Inbox, json};
+use grapevine_embed::{Read, whole_milliseconds};
+use grapevine_service::{Failure, Inbox, InboxError, json};
 use serde_json::value::RawValue;
 
 use crate::boundary::{Problem, optional, poll, received, run, text, wait};
@@ -29,13 +29,44 @@ pub struct gv_call {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn gv_offer(node: *mut gv_node, pattern: *const c_char) -> *mut gv_calls {
     run(|| {
-        // The service limits the calls of all inboxes.
-        let inbox = borrow(node)?.service.inbox(usize::MAX).pollable()?;
         // SAFETY: the caller follows the contract in grapevine.h.
-        inbox
-            .add(&*unsafe { text("pattern", pattern) }?, None)
-            .map_err(|error| Problem::new(error.code(), error.to_string()))?;
-        Ok(give(inbox))
+        let pattern = unsafe { text("pattern", pattern) }?;
+        offer(node, |inbox| inbox.add(&*pattern, None))
+    })
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_offer_fallback(
+    node: *mut gv_node,
+    pattern: *const c_char,
+) -> *mut gv_calls {
+    run(|| {
+        // SAFETY: the caller follows the contract in grapevine.h.
+        let pattern = unsafe { text("pattern", pattern) }?;
+        offer(node, |inbox| inbox.add_fallback(&*pattern, None))
+    })
+}
+
+fn offer(
+    node: *mut gv_node,
+    add: impl FnOnce(&Inbox) -> Result<(), InboxError>,
+) -> Result<*mut gv_calls, Problem> {
+    // The service limits the calls of all inboxes.
+    let inbox = borrow(node)?.service.inbox(usize::MAX).pollable()?;
+    add(&inbox).map_err(|error| Problem::new(error.code(), error.to_string()))?;
+    Ok(give(inbox))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gv_retire(node: *mut gv_node, pattern: *const c_char) -> c_int {
+    run(|| {
+        let node = borrow(node)?;
+        // SAFETY: the caller follows the contract in grapevine.h.
+        let pattern = unsafe { text("pattern", pattern) }?;
+        // Unlike the library's own wait for the join, this one ends at a signal.
+        node.node_for(Read::Cluster)?;
+        node.service.retire(&*pattern)?;
+        Ok(0)
     })
 }
 

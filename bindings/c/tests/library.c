@@ -511,6 +511,38 @@ static void only_unread_calls_move_after_a_withdrawal(gv_node *first, gv_node *s
     CHECK(pthread_join(threads[0], NULL) == 0 && pthread_join(threads[1], NULL) == 0);
 }
 
+static void call_reaches(gv_node *node, const char *message, gv_calls *calls) {
+    gv_pending *pending = gv_act_soon(node, message, NULL, NULL, LONG);
+    gv_call *call = gv_next_call(calls, LONG);
+    CHECK(call && gv_reply(calls, call->id, "{}") == 0);
+    char *result = gv_result(pending, LONG);
+    CHECK(result);
+    gv_free(result);
+    gv_free(call);
+    gv_abandon(pending);
+}
+
+static void withdrawn_pattern_is_absent_until_it_is_retired(gv_node *node) {
+    gv_calls *general = gv_offer(node, "cmd:purge"), *dry = gv_offer(node, "cmd:purge,dry:true");
+    call_reaches(node, "cmd:purge,dry:true", dry);
+    gv_withdraw(dry);
+    CHECK(!gv_act(node, "cmd:purge,dry:true", LONG) && fails_with("act_not_found"));
+    CHECK(gv_retire(node, "cmd:purge,dry:ture") == -1 && fails_with("unknown_pattern"));
+    CHECK(gv_retire(node, NULL) == -1 && fails_with("config"));
+    CHECK(gv_retire(node, "cmd:purge,dry:true") == 0);
+    call_reaches(node, "cmd:purge,dry:true", general);
+    gv_withdraw(general);
+}
+
+static void fallback_takes_the_calls_of_a_withdrawn_pattern(gv_node *node) {
+    gv_calls *general = gv_offer_fallback(node, "cmd:render");
+    gv_calls *canary = gv_offer(node, "cmd:render,v:2");
+    call_reaches(node, "cmd:render,v:2", canary);
+    gv_withdraw(canary);
+    call_reaches(node, "cmd:render,v:2", general);
+    gv_withdraw(general);
+}
+
 static void pending_calls_use_no_descriptors(gv_node *node) {
     gv_calls *calls = gv_offer(node, "cmd:many");
     gv_pending *pending[40];
@@ -777,6 +809,8 @@ int main(int argc, char **argv) {
     calls_that_timed_out_are_skipped(first, second);
     only_unread_calls_move_after_a_withdrawal(first, second);
     calls_are_made_without_waiting(first, second);
+    withdrawn_pattern_is_absent_until_it_is_retired(first);
+    fallback_takes_the_calls_of_a_withdrawn_pattern(first);
     pending_calls_use_no_descriptors(first);
     nested_call_keeps_the_context_of_an_answered_call(first);
     freeing_a_replaced_log_leaves_the_new_one_open();
