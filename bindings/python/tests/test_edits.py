@@ -330,7 +330,7 @@ class FakeAgent:
             self.reply(request, self.health)
         elif request["do"] == "shared_get":
             self.reply(request, {"key": "k", "value": 1, "writer": "a", "written_ms": 0})
-        elif request["do"] in ("shared_set", "shared_delete"):
+        elif request["do"] in ("shared_set", "shared_delete", "retire"):
             self.writes.put(request)
 
     def reply(self, request, form):
@@ -369,6 +369,16 @@ def test_older_agent_gets_no_deadline_and_no_write_without_its_condition(fake):
             assert request["do"] == "shared_delete" and ("deadline_ms" in request) == bool(features)
             fake.reply(request, {})
             deleting.result(LONG)
+
+
+def test_older_agent_gets_no_deadline_for_a_retirement_and_may_not_know_the_pattern(fake):
+    fake.health["features"] = ["shared_edits"]
+    with attach(fake.path, LONG) as node, ThreadPoolExecutor() as pool:
+        retiring = pool.submit(code_of, node.retire, "cmd:none")
+        request = fake.next_write()
+        assert "deadline_ms" not in request
+        fake.reply(request, {"known": False})
+        assert retiring.result(LONG) == "unknown_pattern"
 
 
 def test_late_write_is_not_sent_again_after_a_later_one(fake):

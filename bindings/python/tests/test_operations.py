@@ -69,6 +69,7 @@ def in_python(node, do, key, member, value):
         "join": lambda: node.join([key], 0.02),
         "act": lambda: node.act(key),
         "tell_all": lambda: node.tell_all(key),
+        "retire": lambda: node.retire(key),
     }[do]()
 
 
@@ -206,6 +207,7 @@ def in_c(node, do, key, member, value):
         "join": lambda: number(keys, 20),
         "act": lambda: text(key, -1),
         "tell_all": lambda: number(key, None, None, -1),
+        "retire": lambda: write("retire"),
     }[do]()
 
 

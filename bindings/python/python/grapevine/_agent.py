@@ -32,7 +32,7 @@ from ._outages import MainLink
 from ._types import Entry, Error, Terms, entry_of, milliseconds, reported
 from ._values import dumps
 from ._waiting import Reply, take
-from ._writes import SharedWriteRequest
+from ._writes import RetireRequest, SharedWriteRequest
 
 # How long a leave waits for queued calls to start, and for a request to reach an agent.
 STARTING_TIME = 1.0
@@ -328,10 +328,14 @@ class Agent:
         self._subscriptions[id(feed)] = feed
         return feed
 
-    def offer(self, pattern: str, has_handler: bool) -> CallFeed:
+    def offer(self, pattern: str, has_handler: bool, fallback: bool) -> CallFeed:
         notice_fork()
         self._refuse_from(Phase.DRAINING)
-        return self._open(partial(CallFeed, self, pattern, has_handler))
+        return self._open(partial(CallFeed, self, pattern, has_handler, fallback))
+
+    def retire(self, pattern: str, _timeout: int) -> Reply:
+        """Like any request, it waits for the join for as long as `attach` has allowed."""
+        return self._submit_work(RetireRequest(pattern, self.timeout))
 
     def call(
         self, kind: str, pattern: str, data: str | None, options: str, parent: Ticket | None
@@ -359,13 +363,6 @@ class Agent:
             self._nested[id(request)] = parent
             request.listen(partial(self._nested.pop, id(request), None))
         return request
-
-    def notify(self, text: str) -> None:
-        """Sends a request without waiting for its reply, unless this node is stopping."""
-        if self._phase == Phase.RUNNING:
-            request = Request(text, self.reply_time)
-            request.is_repeatable = False
-            self._link().submit(request)
 
     def calls_under_way(self) -> list[CallRequest]:
         return [request for request in self._requests() if isinstance(request, CallRequest)]

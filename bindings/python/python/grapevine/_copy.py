@@ -11,6 +11,8 @@ from ._values import loads
 
 # How many reads to remember while there is no agent to answer them.
 MAX_SOUGHT = 256
+# The agent leaves the records of routes out of a copy.
+ROUTES_PREFIX = "grapevine/.routes/"
 
 
 class Copied(NamedTuple):
@@ -39,7 +41,8 @@ class Copy:
             self._sought.add(key[:256])
 
     def covers(self, key: str) -> bool:
-        return isinstance(key, str) and key.startswith(self._prefixes)
+        is_copied = isinstance(key, str) and not key.startswith(ROUTES_PREFIX)
+        return is_copied and key.startswith(self._prefixes)
 
     def receive(self, event: Any) -> None:
         if event["event"] == "copying":

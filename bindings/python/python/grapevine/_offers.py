@@ -119,14 +119,19 @@ class OfferLink(Link):
 
 
 class CallFeed(Queue):
-    def __init__(self, agent: Agent, pattern: str, has_handler: bool, is_deferred: bool) -> None:
+    def __init__(
+        self, agent: Agent, pattern: str, has_handler: bool, fallback: bool, is_deferred: bool
+    ) -> None:
         """A deferred offer doesn't wait for the agent, but begins as if that had restarted."""
         self._bell: _native.Bell | None = None
         super().__init__()
         # As in the agent's calls. The agent says what is wrong with an invalid one.
         canonical = _native.canonical(pattern)
         self.pattern = canonical or pattern
-        self.request = fields("serve", pattern=pattern, worker=agent.worker)
+        # An older agent refuses `fallback`, even if it is false.
+        self.request = fields(
+            "serve", pattern=pattern, worker=agent.worker, fallback=fallback or None
+        )
         # Whether a new connection has to repeat the request.
         self.is_confirmed = is_deferred
         self.is_withdrawn = False
@@ -183,12 +188,6 @@ class CallFeed(Queue):
         if stop:
             request.listen(lambda: self._withdraw_if_refused(request, connection))
         return self._link.submit(request)
-
-    def retire(self, pattern: str) -> None:
-        """Says that the withdrawal is for good, over the link that ends when the process does."""
-        self._check()
-        if self._link.connection and not self._agent.is_down():
-            self._agent.notify(fields("withdraw", pattern=pattern))
 
     def waiting(self) -> int:
         """Also counts calls from an agent that has gone, because accepted messages must run."""

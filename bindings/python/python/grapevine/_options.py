@@ -52,6 +52,7 @@ class Settings(TypedDict, total=False):
     service_advertise: str | None
     listen_plain: str | None
     pin: str | Sequence[str]
+    fallback: Texts
     client: Mapping[str, str] | Texts
     service_timeout: Duration
     service_prefer_zone: bool | None

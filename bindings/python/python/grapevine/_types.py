@@ -168,13 +168,17 @@ class Event(NamedTuple):
 
 
 class Service(NamedTuple):
-    """The patterns that are offered at `addr`. Only members have a `peer` and a `name`."""
+    """The patterns that are offered at `addr`. Only members have a `peer` and a `name`.
+
+    `fallbacks` lists those of the `patterns` that are fallbacks.
+    """
 
     peer: str | None
     name: str | None
     addr: str
     patterns: list[str]
     is_self: bool
+    fallbacks: list[str]
 
 
 class Answer(NamedTuple):
@@ -198,7 +202,8 @@ def error_of(form: Any) -> Error:
 
 
 def service_of(form: Any) -> Service:
-    return Service(form.get("peer"), form.get("name"), form["addr"], form["patterns"], form["self"])
+    where = form.get("peer"), form.get("name"), form["addr"]
+    return Service(*where, form["patterns"], form["self"], form.get("fallbacks", []))
 
 
 def answer_of(form: Any) -> Answer:

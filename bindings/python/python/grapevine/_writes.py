@@ -17,14 +17,18 @@ from ._types import Error, Terms, error_of, milliseconds, reported
 
 # The feature of an agent whose writes take a deadline, a condition and a note.
 EDITS = "shared_edits"
+# The feature of an agent whose `retire` takes a deadline.
+ROUTES = "routes"
+# How many seconds an agent waits for a copy of a retirement.
+CONFIRMATION_TIME = 10
 # The errors of a write that is still waiting at its deadline.
 OUT_OF_TIME = ("timed_out", "not_joined", "overloaded")
 # How many seconds before the deadline an agent may report that, because it counts in milliseconds.
 ROUNDING = 0.01
 
 
-class SharedWriteRequest(Request):
-    """Sets a shared key, or deletes it if `value` is None. Made twice, it could undo a later write.
+class WriteRequest(Request):
+    """A write to the shared table. Made twice, it could undo a later write.
 
     It outlasts its timeout a little, so that a timeout of 0 still writes, and so that the agent can
     report why the time ran out.
@@ -33,12 +37,12 @@ class SharedWriteRequest(Request):
     is_work = True
     is_repeatable = False
     if_lost = "the write may have been made"
+    needs_edits = False
+    # The feature of an agent that takes a deadline for it.
+    deadline_feature = EDITS
 
-    def __init__(self, key: str, value: str | None, terms: Terms, timeout: float) -> None:
-        options = {**terms._asdict(), "if_absent": terms.if_absent or None}
-        do = "shared_delete" if value is None else "shared_set"
-        super().__init__(fields(do, {"value": value}, key=key, **options), timeout + MIN_PATIENCE)
-        self.needs_edits = terms.if_absent or (terms.if_version, terms.note) != (None, None)
+    def __init__(self, text: str, timeout: float) -> None:
+        super().__init__(text, timeout + MIN_PATIENCE)
         # Infinite for an agent that takes none.
         self.deadline = math.inf
         self._timeout_at = time.monotonic() + timeout
@@ -61,6 +65,27 @@ class SharedWriteRequest(Request):
 
     def is_for_next_agent(self, error: Error) -> bool:
         return error.code == "stopped" and error.not_run
+
+
+class SharedWriteRequest(WriteRequest):
+    """Sets a shared key, or deletes it if `value` is None."""
+
+    def __init__(self, key: str, value: str | None, terms: Terms, timeout: float) -> None:
+        options = {**terms._asdict(), "if_absent": terms.if_absent or None}
+        do = "shared_delete" if value is None else "shared_set"
+        super().__init__(fields(do, {"value": value}, key=key, **options), timeout)
+        self.needs_edits = terms.if_absent or (terms.if_version, terms.note) != (None, None)
+
+
+class RetireRequest(WriteRequest):
+    """Retires a pattern. The timeout is only for the join."""
+
+    if_lost = "the pattern may have been retired"
+    deadline_feature = ROUTES
+
+    def __init__(self, pattern: str, timeout: float) -> None:
+        super().__init__(fields("retire", pattern=pattern), timeout)
+        self.expires += CONFIRMATION_TIME
 
 
 class WritingLink(Link):
@@ -96,7 +121,7 @@ class WritingLink(Link):
         super()._receive_reply(form, connection)
 
     def _may_send(self, number: int) -> bool:
-        is_write = isinstance(self._requests.get(number), SharedWriteRequest)
+        is_write = isinstance(self._requests.get(number), WriteRequest)
         if is_write and self._features is None:
             return False
         return super()._may_send(number)
@@ -111,17 +136,18 @@ class WritingLink(Link):
 
     def _begin_request(self, connection: Connection) -> None:
         request = self._requests.get(self._unsent[0])
-        if not isinstance(request, SharedWriteRequest):
+        if not isinstance(request, WriteRequest):
             return super()._begin_request(connection)
-        has_edits = EDITS in (self._features or ())
-        if request.needs_edits and not has_edits:
+        features = self._features or []
+        if request.needs_edits and EDITS not in features:
             text = "this agent doesn't support conditions and notes; upgrade the agent"
             self._remove(self._unsent.popleft()).finish(reported("bad_request", text, not_run=True))
             return
         # The agent could fall silent right now.
         patience_ends = time.monotonic() + max(self._patience, MIN_PATIENCE)
         gives_up = min(self._expiry(request), patience_ends)
-        request.deadline = gives_up - REPLY_TIME if has_edits else math.inf
+        takes_deadline = request.deadline_feature in features
+        request.deadline = gives_up - REPLY_TIME if takes_deadline else math.inf
         super()._begin_request(connection)
         if request.is_sent:
             self._writing.add(request.number)
@@ -129,7 +155,7 @@ class WritingLink(Link):
     def _reply(self, form: Any) -> None:
         number = form["id"]
         request = self._requests[number]
-        if not isinstance(request, SharedWriteRequest):
+        if not isinstance(request, WriteRequest):
             return super()._reply(form)
         error = error_of(form["error"]) if "error" in form else None
         if error and error.not_run:
