@@ -24,11 +24,11 @@ class Actions {
     return [...this.#actions.values()].filter(({ isWithdrawn }) => !isWithdrawn)
   }
 
-  add({ id, fields }, handler) {
+  add({ id, fields }, handler, { fallback }) {
     if (this.#actions.get(id)?.isWithdrawn === false) {
       throw refused('already_served', `this node already serves ${JSON.stringify(fields)}`)
     }
-    this.#actions.set(id, { fields, handler, isWithdrawn: false })
+    this.#actions.set(id, { fields, handler, fallback, isWithdrawn: false })
   }
 
   /** Withdraws one pattern, and waits for its calls. */

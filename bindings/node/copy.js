@@ -5,6 +5,8 @@ const { parseLine } = require('./values')
 
 // How many reads to remember while there is no agent to answer them.
 const MAX_SOUGHT = 256
+// The agent leaves these keys out of the copy, as it does with any watch of a shorter prefix.
+const ROUTES = 'grapevine/.routes/'
 
 class Copy {
   isWanted = false
@@ -28,7 +30,8 @@ class Copy {
   }
 
   covers(key) {
-    return typeof key === 'string' && this.#prefixes.some((prefix) => key.startsWith(prefix))
+    if (typeof key !== 'string' || key.startsWith(ROUTES)) return false
+    return this.#prefixes.some((prefix) => key.startsWith(prefix))
   }
 
   receive({ event, prefix, change, key, ttl_ms = Infinity }, line) {

@@ -171,20 +171,27 @@ class Directory {
     try {
       // `start` must not wait for the seeds, and events report the actions that arrive later.
       const listed = await agent.request('services', { partial: true })
-      const { services, absent = [], joining = false } = listed
+      const { services, absent = [], retired = [], joining = false } = listed
       const { found } = await agent.request('find', { prefix: OBSERVED, partial: true })
       // A stopping agent no longer lists all actions, but their calls can wait for the next one.
       const { health, overdue } = await agent.request('health')
       if (health === 'leaving' || health === 'stopped') return
       const offered = services.flatMap((/** @type {Fields} */ service) => service.patterns)
-      this.#parseAll([...offered, ...absent])
+      const fallbacks = services.flatMap((/** @type {Fields} */ service) => service.fallbacks ?? [])
+      this.#parseAll([...offered, ...absent, ...retired])
       const patternsOf = (/** @type {string[]} */ texts) =>
         texts.flatMap((text) => this.#parsed.get(text) ?? [])
       // Other processes that share a restarted agent may not have offered their actions yet.
       const isComplete = !joining && !this.#isInWaitPeriod
-      this.#routes.setOffered(patternsOf(offered), patternsOf(absent), { isComplete })
+      const lists = {
+        offered: patternsOf(offered),
+        absent: patternsOf(absent),
+        fallbacks: patternsOf(fallbacks),
+        retired: patternsOf(retired),
+      }
+      this.#routes.setOffered(lists, { isComplete })
       // The other observers still get the messages of one that is away.
-      const away = new Set(patternsOf(absent).map(({ name }) => name))
+      const away = new Set(lists.absent.map(({ name }) => name))
       if (isComplete) this.#observed = new Set([...this.#observed].filter((name) => away.has(name)))
       for (const { key } of found) this.#observed.add(key.slice(OBSERVED.length))
       if (!joining) this.#knowsCluster = true

@@ -6,6 +6,7 @@ const { currentCall } = require('./context')
 const { refused } = require('./errors')
 const { timeLeft } = require('./seneca-directory')
 const { isBuiltIn, isForStore, isMarkedLocal } = require('./seneca-internals')
+const { Search } = require('./seneca-search')
 const { errorForSeneca, reviveEntities } = require('./seneca-values')
 
 /** @typedef {InstanceType<typeof import('./seneca-patterns').Pattern>} Pattern */
@@ -16,7 +17,8 @@ const { errorForSeneca, reviveEntities } = require('./seneca-values')
 /** @typedef {any} Fields The fields of a message, of its `meta`, or of a request. */
 /** @typedef {Record<string, any>} Action One of Seneca's action definitions. */
 /** @typedef {{ seneca: Seneca, msg: Fields, meta: Fields, reply: (...args: any[]) => void }} Message */
-/** @typedef {{ remote?: Pattern, skip?: Pattern[] }} Target */
+/** @typedef {import('./seneca-search').Target} Target */
+/** @typedef {import('./seneca-search').Among} Among */
 
 /**
  * What restricts a message that came from another member, or that a gateway has checked.
@@ -37,6 +39,7 @@ const { errorForSeneca, reviveEntities } = require('./seneca-values')
  * @property {InstanceType<typeof import('./calls').Calls>} calls
  * @property {{ pins: Pattern[] }[]} wraps
  * @property {(request: string, call: OutgoingCall, msg: Fields, meta: Fields, fields: Fields) => Promise<unknown>} send
+ * @property {(pattern: Pattern) => void} addPrior Has the agent record where a hook's prior leads.
  * @property {InstanceType<typeof import('./agent').Agent>} agent
  * @property {boolean} hasAgent
  * @property {Error | undefined} problem
@@ -110,7 +113,6 @@ class Router {
     if (this.#staysLocal(seneca, msg, local)) return { action: local }
     const action = this.#chooseAnywhere(msg, local)
     if (!action) return { action }
-    if (this.#routes.matchesAbsent(msg)) this.#directory.refresh()
     const declared = this.#internals.declaredPins(msg)
     const chosen =
       !this.#directory.awaitsCluster && this.#routes.judgedBy(action, msg, { local, declared })
@@ -143,7 +145,9 @@ class Router {
    */
   #chooseAnywhere(msg, local) {
     if (this.#internals.declaredPins(msg).length > 0) return local
-    const remote = this.#routes.remoteFor(msg, local)
+    const remote =
+      this.#routes.remoteFor(msg, local) ??
+      (local ? undefined : this.#routes.departed.matching(msg)[0])
     if (!remote && local?.pattern && isBuiltIn(local.raw) && hasOnlyKeysOf(msg, local.raw))
       return local
     const isUndecided = local ? this.#directory.awaitsCluster : !this.#directory.isSettled
@@ -168,20 +172,25 @@ class Router {
    */
   async #route(local, message) {
     const route = this.#continuedRoute(message)
-    const find = (/** @type {Pattern[]} */ gone) => this.#routes.remoteFor(message.msg, local, gone)
-    const isForwarded = await this.#forwardToBest(message, route, async (gone) => {
-      const isMissing = () => !(local ??= this.#internals.findLocal(message.msg)) && !find(gone)
+    const find = (/** @type {Among} */ among) => {
+      const remote = this.#routes.remoteFor(message.msg, local, among)
+      return remote ? { remote } : { local }
+    }
+    const target = await this.#forwardToBest(message, route, find, async (search) => {
+      const isMissing = () =>
+        !(local ??= this.#internals.findLocal(message.msg)) && !search.best.remote
       const mustWait = () =>
         (isMissing() && this.#directory.awaitsOffers) || this.#directory.awaitsCluster
       if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: Boolean(local) })
-      const remote = find(gone)
+      const { remote } = search.best
       if (remote) this.#internals.rename(message, remote.name)
-      return { remote }
     })
-    if (isForwarded) return
+    if (target.remote) return
     if (!local && this.#member.problem) throw this.#member.problem
-    if (local && route?.entry !== undefined && local.pattern !== route.entry)
-      throw refused('act_not_found', NOT_CHECKED)
+    if (local && route?.entry !== undefined && local.pattern !== route.entry) {
+      const isExposed = target.standsFor && this.#routes.patternOf(local)?.covers(route.chosen)
+      if (!isExposed) throw refused('act_not_found', NOT_CHECKED)
+    }
     this.#internals.runLocally(local, message, Math.max(timeLeft(message.meta), 1))
   }
 
@@ -192,14 +201,14 @@ class Router {
    */
   async sendForClient(pin, message) {
     const route = this.#continuedRoute(message)
-    const isForwarded = await this.#forwardToBest(message, route, async (gone) => {
-      const find = () => this.#routes.clientRouteFor(pin, message.msg, { route, gone })
+    const find = (/** @type {Among} */ among) =>
+      this.#routes.clientRouteFor(pin, message.msg, { route, among })
+    const target = await this.#forwardToBest(message, route, find, async (search) => {
       const mustWait = () =>
-        this.#directory.awaitsCluster || (this.#directory.awaitsOffers && !find().remote)
+        this.#directory.awaitsCluster || (this.#directory.awaitsOffers && !search.best.remote)
       if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: false })
-      return find()
     })
-    if (isForwarded) return
+    if (target.remote) return
     const text = `no other member has an action for this message under the pin ${pin.name}`
     throw this.#member.problem ?? refused('act_not_found', text)
   }
@@ -218,20 +227,22 @@ class Router {
     const applies = (/** @type {Pattern} */ pin) =>
       pin.isRelatedTo(last) && (pin.covers(last) || !route?.needsData(pin))
     if (this.#internals.declaredPins(msg).some(applies)) return endChain(message)
-    const forwarding = this.#forwardToBest(message, route, async (gone) => {
-      const find = () => this.#routes.priorFor(last, msg, { isStrict, route, gone })
+    const find = (/** @type {Among} */ among) =>
+      this.#routes.priorFor(last, msg, { isStrict, route, among })
+    const forwarding = this.#forwardToBest(message, route, find, async (search) => {
       // A client's hook is probably there for an action whose provider may still be starting.
       const expectsPrior = !meta.fatal && this.#member.pins.length === 0
-      const isMissing = () =>
-        expectsPrior && this.#directory.awaitsOffers && !this.#member.isClosing && !find().remote
-      const mustWait = () => this.#directory.awaitsCluster || isMissing()
+      const mayAppear = () =>
+        expectsPrior && this.#directory.awaitsOffers && !this.#member.isClosing
+      const mustWait = () => this.#directory.awaitsCluster || (mayAppear() && !search.best.remote)
       if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: true })
-      const target = find()
-      if (target.isBlocked) throw refused('invalid_message', BLOCKED_BY_DATA)
-      return target
+      const { remote, isBlocked } = search.best
+      if (isBlocked) throw refused('invalid_message', BLOCKED_BY_DATA)
+      // Only the loss of the last fallback, if there is one, would leave the hook with `null`.
+      if (remote) this.#member.addPrior(search.fallbacksFor(remote).at(-1)?.remote ?? remote)
     })
     const end = () => process.nextTick(endChain, message)
-    failOnError(forwarding.then((isForwarded) => isForwarded || end()), message)
+    failOnError(forwarding.then(({ remote }) => remote || end()), message)
   }
 
   /**
@@ -244,58 +255,53 @@ class Router {
    */
   guardPrior(hook, message, prior, proceed) {
     const { seneca, msg } = message
-    const between = () =>
-      this.#routes.remoteBetween(hook, prior, msg, this.#continuedRoute(message))
-    if (staysLocal(seneca, msg, hook.name && hook.fields) || !between()) return proceed()
-    // That action may be an absent one that has since been retired.
-    const decided = this.#directory.refresh().then(() => {
-      const remote = between()
-      if (!remote) return proceed()
-      throw refused(
-        'invalid_message',
-        `the prior of ${hook.name} is the local action ${prior.name}, which would hide another ` +
-          `member's ${remote.name}; call client({ type: 'grapevine', pin: '${remote.name}' }) ` +
-          `just before you add ${hook.name}`,
-      )
-    })
-    failOnError(decided, message)
+    if (staysLocal(seneca, msg, hook.name && hook.fields)) return proceed()
+    const remote = this.#routes.remoteBetween(hook, prior, msg, this.#continuedRoute(message))
+    if (!remote) return proceed()
+    const text =
+      `the prior of ${hook.name} is the local action ${prior.name}, which would hide another ` +
+      `member's ${remote.name}; call client({ type: 'grapevine', pin: '${remote.name}' }) ` +
+      `just before you add ${hook.name}`
+    failOnError(Promise.reject(refused('invalid_message', text)), message)
   }
 
   /**
-   * Forwards a message to what `find` returns, and resolves to false if that is nothing. If the
-   * agent says that a pattern is neither offered nor absent, `find` is asked again without it.
+   * Forwards a message to what `find` returns or to its fallback, and resolves to that target. If
+   * it has no `remote` pattern, nothing was forwarded. `prepare` runs before each attempt.
    * @param {Message} message
    * @param {Route | undefined} route
-   * @param {(gone: Pattern[]) => Promise<Target>} find
+   * @param {(among: Among) => Target} find
+   * @param {(search: Search) => Promise<void>} prepare
    */
-  async #forwardToBest(message, route, find) {
-    /** @type {Pattern[]} */
-    const gone = []
-    const findPermitted = async () => {
-      const target = await find(gone)
-      if (target.remote) this.#checkWraps(target.remote, message)
-      if (target.remote && route && !this.#isAsChecked(target.remote, route))
-        throw refused('act_not_found', NOT_CHECKED)
-      return target
-    }
+  async #forwardToBest(message, route, find, prepare) {
+    const search = new Search(this.#routes, this.#directory, message.msg, find)
     for (;;) {
-      const { remote, skip } = await findPermitted().catch((error) => {
-        // No event announces the end of an absence, so don't refuse because of one that is over.
-        if (!this.#routes.matchesAbsent(message.msg)) throw error
-        return this.#directory.refresh().then(findPermitted)
-      })
-      if (!remote) return false
+      await prepare(search)
+      const target = search.next()
+      const { remote, standsFor } = target
+      // A fallback only gets the messages that could have gone to the action it stands in for.
+      if (standsFor) this.#checkPermitted({ remote: standsFor }, message, route)
+      if (!remote) return target
+      this.#checkPermitted({ remote, standsFor }, message, route)
       try {
-        await this.#forward(remote, message, { skip, route })
-        return true
-      } catch (/** @type {any} */ error) {
-        const isGone = error.code === 'act_not_found' && error.notRun && !error.details?.absent
-        // A new agent can't know what was absent before it started.
-        if (!isGone || this.#routes.isUnconfirmed(remote)) throw error
-        gone.push(remote)
-        this.#directory.refresh()
+        await this.#forward(remote, message, { ...target, route })
+        return target
+      } catch (error) {
+        await search.recover(remote, target, error)
       }
     }
+  }
+
+  /**
+   * @param {{ remote: Pattern, standsFor?: Pattern }} target
+   * @param {Message} message
+   * @param {Route | undefined} route
+   */
+  #checkPermitted({ remote, standsFor }, message, route) {
+    this.#checkWraps(remote, message)
+    if (!route || this.#isAsChecked(remote, route)) return
+    // Allowing an action exposes its more general versions.
+    if (!standsFor || !remote.covers(route.chosen)) throw refused('act_not_found', NOT_CHECKED)
   }
 
   /**
@@ -340,9 +346,9 @@ class Router {
    * Has another member run `pattern` or a more specific one, and replies with the result.
    * @param {Pattern} pattern
    * @param {Message} message
-   * @param {{ skip?: Pattern[], route?: Route }} options
+   * @param {Target & { route?: Route }} options
    */
-  async #forward(pattern, { seneca, msg, meta, reply }, { skip, route }) {
+  async #forward(pattern, { seneca, msg, meta, reply }, { skip, route, ...target }) {
     const request = this.#directory.isObserved(pattern) ? 'tell_all' : 'act'
     if (request === 'tell_all') {
       // Every matching observer gets the message, but no other action that its data matches.
@@ -359,7 +365,9 @@ class Router {
     const fields = {
       at_least: pattern,
       // A more specific action that this process hasn't heard of yet may be a denied one.
-      exact: route?.entry === undefined ? undefined : true,
+      exact: route?.entry !== undefined || target.isDeparted ? true : undefined,
+      has_fallback: target.hasFallback,
+      as_fallback: target.standsFor && true,
       skip: skip && distinct([...skip, ...(route?.passed ?? [])]),
       transaction: String(meta.tx),
       ...(route?.patternKeys && keepData(seneca.util.clean(msg), pattern, route)),

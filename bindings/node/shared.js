@@ -122,6 +122,11 @@ function checkSupport(agent, fields) {
   return fields
 }
 
+/** Checks the reply to `retire`, because an older agent reports an unknown pattern as a success. */
+function checkRetired({ known }, pattern) {
+  if (!known) throw refused('unknown_pattern', `the agent has never seen the pattern ${pattern}`)
+}
+
 /** The error of a write, with a message that says whether the write was made. */
 function withOutcome(error) {
   if (!(error instanceof GrapevineError)) return error
@@ -133,4 +138,4 @@ function withOutcome(error) {
   return Object.assign(copyOf(error), { message: `${outcome}: ${error.message}` })
 }
 
-module.exports = { SharedKeys, Topic, checkSupport, entryIn, withOutcome }
+module.exports = { SharedKeys, Topic, checkRetired, checkSupport, entryIn, withOutcome }

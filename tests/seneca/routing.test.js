@@ -33,8 +33,15 @@ const route = (patterns, msg) => patterns.reduce((router, it) => router.add(it, 
 const best = (patterns, msg) => route(patterns.filter((it) => route([it], msg)), msg)
 const includes = (patterns, pattern) => patterns.some((it) => nameOf(it) === nameOf(pattern))
 
+/** Whether a pattern wins a message that `other` matches too. The only glob is `*`. */
+function hides(pattern, other) {
+  const exact = (fields) => Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== '*'))
+  const msg = { ...pattern, ...other, ...exact(pattern), ...exact(other) }
+  return nameOf(pattern) !== nameOf(other) && route([other], msg) && best([pattern, other], msg) === pattern
+}
+
 for (const agent of ['dedicated', 'shared']) {
-  test(`random patterns, globs and priors behave as on plain Seneca, with ${agent} agents`, async () => {
+  test(`random patterns, globs and priors behave as on plain Seneca, with ${agent} agents`, async (t) => {
     const { random, oneOf, draw } = randomChoices()
     const apps = Array.from({ length: 12 }, (_, index) => `a${index}`)
     const drawPatterns = () => apps.flatMap((app) => [0, 1, 2].map(() => draw(app, ['x', 'y', '*', '', '', ''])))
@@ -56,8 +63,7 @@ for (const agent of ['dedicated', 'shared']) {
     const everyone = []
     const start = async (patterns) => {
       const owner = { patterns, instance: seneca(), plain: seneca(), marker: `app:marker${everyone.length}` }
-      // It can only know of the members that have run at the same time as its agent.
-      owner.seen = (agent === 'shared' ? everyone : members).flatMap((other) => other.patterns)
+      owner.seen = members.flatMap((other) => other.patterns)
       for (const other of members) other.seen.push(...patterns)
       const early = patterns.filter(() => random() < 0.5)
       const late = patterns.filter((it) => !early.includes(it))
@@ -71,13 +77,14 @@ for (const agent of ['dedicated', 'shared']) {
     }
 
     /** Follows the runs from one member to the next, and compares each step with plain Seneca. */
-    const check = async (caller, msg) => {
+    const check = async (caller, msg, recorded) => {
       const offered = members.flatMap(({ patterns }) => patterns)
+      const expected = [...offered, ...recorded]
       const alone = await trace(caller.plain, msg)
       const { runs: found, code } = await trace(caller.instance, msg)
       const shown = `${nameOf(msg)} ran ${found.map(({ pattern }) => nameOf(pattern)).join(' > ')}`
       assert.equal(new Set(found.map(({ pattern }) => pattern)).size, found.length, shown)
-      let next = best([...caller.patterns, ...caller.seen], msg)
+      let next = best(expected, msg)
       if (!next || includes(caller.patterns, next)) {
         next = alone.runs[0]?.pattern
         if (!next) return assert.deepEqual([found.length, code], [0, 'act_not_found'], shown)
@@ -89,27 +96,41 @@ for (const agent of ['dedicated', 'shared']) {
         const isNext = ({ pattern }) => pattern === nameOf(next)
         const action = Object.values(owner.plain.private$.actdef).findLast(isNext)
         const { runs: chain } = await trace(owner.plain, { ...msg, prior$: action.id })
-        const notReplicated = owner.seen.filter((it) => !includes(owner.patterns, it))
+        const isOthers = (pattern) => !includes(owner.patterns, pattern)
+        const notReplicated = expected.filter(isOthers)
         for (const [index, { pattern }] of chain.entries()) {
           assert(found.shift()?.pattern === pattern, shown)
           const prior = chain[index + 1]?.pattern
           const isDiverted = prior && best([prior, ...notReplicated], pattern) !== prior
           if (isDiverted) return assert.deepEqual([found.length, code], [0, 'invalid_message'], shown)
         }
-        next = best(notReplicated, chain.at(-1).pattern)
+        // A pattern without a record only counts if the prior would get nothing else.
+        const last = chain.at(-1).pattern
+        next = best(notReplicated, last) ?? best(owner.seen.filter(isOthers), last)
       }
       assert.deepEqual([found.length, code], [0, next ? 'act_not_found' : undefined], shown)
     }
 
+    const node = await Gossip.attach({ control })
+    t.after(() => node.close())
+    const hiding = []
     for (const patterns of [[], drawPatterns(), drawPatterns()]) await start(patterns)
     for (let round = 0; round < 3; round++) {
       if (members.length === 3) await start(drawPatterns())
       else await close(members.splice(oneOf([1, 2, 3]), 1)[0].instance)
       const isCurrent = ({ instance }) => everyone.every((it) => instance.has(it.marker) === members.includes(it))
       await until('all know the same members', () => members.every(isCurrent))
+      // Every pattern that has hidden another action must be recorded. Priors add more records.
+      const offered = members.flatMap(({ patterns }) => patterns)
+      for (const pattern of offered) if (offered.some((it) => it.app === pattern.app && hides(pattern, it))) hiding.push(pattern)
+      let recorded
+      await until('they are recorded', async () => {
+        recorded = (await node.shared.list('grapevine/.routes/')).map(({ value }) => Seneca.util.Jsonic(value.pattern))
+        return hiding.every((it) => includes(recorded, it))
+      })
       for (const app of [...apps, ...apps, ...apps]) {
         const msg = draw(app, ['x', 'y', 'x', 'y', 'z', ''])
-        for (const caller of members) await check(caller, msg)
+        for (const caller of members) await check(caller, msg, recorded)
       }
     }
   })

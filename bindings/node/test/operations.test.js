@@ -36,6 +36,7 @@ async function check(node, row) {
     publish: () => node.topic(key).publish(value),
     ping: () => node.ping(key),
     forget: () => node.forget(key),
+    retire: () => node.retire(key),
     join: () => node.join(key, { timeout: 20 }),
     act: () => node.act(key),
     tell_all: () => node.tellAll(key),

@@ -1,0 +1,252 @@
+'use strict'
+// Records of absent actions, and the fallbacks that stand in for them.
+
+const assert = require('node:assert/strict')
+const { once } = require('node:events')
+const { join } = require('node:path')
+const { test } = require('node:test')
+const Gossip = require('../../bindings/node')
+const { Agent } = require('../../bindings/node/agent')
+const { Departed } = require('../../bindings/node/seneca-departed')
+const { Pattern } = require('../../bindings/node/seneca-patterns')
+const { act, add, close, fails, folder, gateway, ready, seneca, startAgent, until } = require('./support')
+
+const SHOP = 'role:shop'
+const PAY = 'cmd:pay,role:shop'
+const CARD = 'cmd:pay,role:shop,with:card'
+const fallback = (pattern) => `${pattern},fallback$:true`
+const answering = (...patterns) =>
+  Object.fromEntries(patterns.map((it) => [it, () => ({ by: it.replace(',fallback$:true', '') })]))
+const outcome = (call) => call.then((result) => result?.by ?? result, ({ code }) => code)
+
+function passOn(msg, reply) {
+  this.prior(msg, reply)
+}
+
+let clusters = 0
+
+/** Starts an agent. Returns functions for the Seneca instances that share it. */
+async function cluster(t, ...settings) {
+  const control = join(folder, `fallbacks-${clusters++}`)
+  const args = ['--listen', '127.0.0.1:0', '--control', control, ...settings]
+  const { child } = await startAgent(...args)
+  const node = await Gossip.attach({ control })
+  t.after(() => node.close())
+  const members = new Map()
+  const attach = async (instance, options) => {
+    members.set(instance, await Gossip(instance).start({ control, wait: 0, ...options }))
+    return ready(instance)
+  }
+  const provide = (...patterns) => attach(seneca(answering(...patterns)), { pin: patterns })
+  /** Offers a pattern until `app` knows it, and then withdraws it, so that no call is held. */
+  const visit = async (app, pattern, meanwhile) => {
+    await node.serve(pattern, () => ({ by: pattern }))
+    await node.serve('visit:true', () => ({}))
+    await until('it is offered', () => app.has('visit:true'))
+    await meanwhile?.()
+    await node.withdraw(pattern)
+    await node.withdraw('visit:true')
+    await until('it has gone', () => !app.has('visit:true'))
+  }
+  const records = async () => (await node.shared.list('grapevine/.routes/')).map((it) => it.value.pattern)
+  const restart = async () => {
+    child.kill('SIGTERM')
+    await once(child, 'exit')
+    await startAgent(...args)
+  }
+  return { attach, provide, visit, records, restart, members, node }
+}
+
+// Each makes an application whose next best action for `PAY` is `general`, which has the pattern `SHOP`.
+const CALLERS = {
+  'a local action': ({ attach }, general) => attach(seneca(answering(general))),
+  'a pinned action': ({ attach }, general) => attach(seneca(answering(general)), { pin: SHOP }),
+  'a remote action': async ({ attach, provide }, general) => (await provide(general)) && attach(seneca()),
+  'an action behind a client': async ({ attach, provide }, general) => {
+    await provide(general)
+    return (await attach(seneca())).client({ type: 'grapevine', pin: SHOP })
+  },
+  'a prior': async ({ attach, provide }, general) => (await provide(general)) && attach(seneca().add(PAY, passOn)),
+}
+
+for (const [name, start] of Object.entries(CALLERS)) {
+  for (const [how, general, settings] of [
+    ['`fallback$`', fallback(SHOP), []],
+    ['the setting', SHOP, ['--fallback', SHOP]],
+  ]) {
+    test(`with ${how}, ${name} takes the calls of a provider that has stopped, without a hold`, async (t) => {
+      const place = await cluster(t, ...settings)
+      const app = await start(place, general)
+      const canary = await place.provide(PAY)
+      await until('the canary answers', async () => (await outcome(act(app, PAY))) === PAY)
+      await close(canary)
+      assert.equal(await outcome(act(app, PAY)), SHOP)
+      // A call that had been held would have outlasted the vacancy.
+      assert((await place.node.services())[0].patterns.includes(PAY))
+      assert(!(await place.records()).includes(PAY))
+    })
+  }
+
+  test(`${name} that is a fallback takes the calls of a recorded pattern`, async (t) => {
+    const place = await cluster(t)
+    const ordinary = await place.attach(seneca(answering(SHOP)))
+    await place.visit(ordinary, PAY)
+    const app = await start(place, fallback(SHOP))
+    assert.equal(await outcome(act(app, PAY)), SHOP)
+    await fails(act(ordinary, PAY), 'act_not_found')
+  })
+}
+
+test('a new process neither runs a hidden action nor ends a prior, until `retire`', async (t) => {
+  for (const [setUp, afterwards] of [
+    [() => seneca(answering(SHOP)), SHOP],
+    [() => seneca().add(PAY, passOn), null],
+  ]) {
+    const { attach, visit, members } = await cluster(t)
+    const first = await attach(setUp())
+    await visit(first, PAY, async () => assert.equal(await outcome(act(first, PAY)), PAY))
+    await close(first)
+    const app = await attach(setUp())
+    assert.equal((await fails(act(app, PAY), 'act_not_found')).absent, PAY)
+    await fails(members.get(app).retire('cmd:pya,role:shop'), 'unknown_pattern')
+    await members.get(app).retire({ role: 'shop', cmd: 'pay' })
+    assert.equal(await outcome(act(app, PAY)), afterwards)
+  }
+})
+
+test('a record that arrives by itself takes effect', async (t) => {
+  const { attach, node } = await cluster(t)
+  const app = await attach(seneca(answering(SHOP)))
+  await until('the startup is over', async () => (await outcome(act(app, 'cmd:none'))) === 'act_not_found')
+  await node.shared.set(`grapevine/.routes/${PAY}`, { pattern: PAY }, { wait: false })
+  await until('it is refused', async () => (await outcome(act(app, PAY))) === 'act_not_found')
+})
+
+test('a restarted agent is told about local actions, priors and fallbacks again', async (t) => {
+  const { attach, provide, records, restart, node } = await cluster(t)
+  await provide(PAY, 'role:db', fallback('role:mail'))
+  const app = await attach(seneca(answering(SHOP)).add('role:db', passOn))
+  await act(app, 'role:db')
+  await restart()
+  await until('both are recorded', async () => (await records()).join() === `${PAY},role:db`)
+  await until('it is a fallback', async () => (await node.services())[0].fallbacks.join() === 'role:mail')
+})
+
+test('a call never skips an action to reach a fallback, but passes over absent patterns', async (t) => {
+  const { attach, visit, node } = await cluster(t)
+  const app = await attach(seneca(answering(fallback(SHOP))))
+  await attach(seneca(answering(SHOP)))
+  await node.serve(PAY, () => ({ by: PAY }))
+  await visit(app, CARD)
+  assert.equal((await fails(act(app, CARD), 'act_not_found')).absent, CARD)
+  await node.withdraw(PAY)
+  await until('it stands in', async () => (await outcome(act(app, CARD))) === SHOP)
+})
+
+test('only the providers that say so take a call as a fallback', async (t) => {
+  const { attach, provide, visit, node } = await cluster(t)
+  await node.serve(SHOP, () => ({ by: 'ordinary' }))
+  await provide(fallback(SHOP))
+  const app = await attach(seneca())
+  await visit(app, PAY)
+  const calls = Array.from({ length: 20 }, () => outcome(act(app, PAY)))
+  assert.deepEqual(new Set(await Promise.all(calls)), new Set([SHOP]))
+})
+
+test('an action can become a fallback later, and remains one under a wrapper', async (t) => {
+  const { provide, node } = await cluster(t)
+  const server = await provide(SHOP)
+  add(server, answering(fallback(SHOP)))
+  server.wrap(SHOP, passOn)
+  await until('it is a fallback', async () => (await node.services())[0].fallbacks.includes(SHOP))
+  assert.deepEqual(await node.act(SHOP), { by: SHOP })
+})
+
+test('a pattern without a record never decides between two actions', async (t) => {
+  const { attach, visit, records } = await cluster(t)
+  const app = await attach(seneca())
+  await visit(app, PAY)
+  assert.equal((await fails(act(app, `${PAY},default$:{}`), 'act_not_found')).recorded, false)
+  add(app, answering(SHOP))
+  assert.deepEqual([await outcome(act(app, PAY)), await records()], [SHOP, []])
+})
+
+test("a pattern without a record keeps a prior's `null` from standing in", async (t) => {
+  const { attach, visit, members } = await cluster(t)
+  const app = await attach(seneca().add(PAY, passOn))
+  await visit(app, PAY)
+  assert.equal((await fails(act(app, PAY), 'act_not_found')).absent, PAY)
+  await members.get(app).retire(PAY)
+  assert.equal(await act(app, PAY), null)
+})
+
+test("jobs don't push a lasting pattern out of the bounded memory", (t) => {
+  const clock = t.mock.method(performance, 'now', () => 0)
+  const departed = new Departed()
+  const jobs = Array.from({ length: 3000 }, (_, job) => new Pattern({ job }))
+  departed.update([new Pattern({ role: 'shop' })], [])
+  clock.mock.mockImplementation(() => 60_000)
+  departed.update(jobs, [])
+  departed.update([], [])
+  assert(departed.get(SHOP))
+  assert.equal(jobs.filter(({ name }) => departed.get(name)).length, 1023)
+})
+
+test("a local fallback is the prior of a hook while the action between them is absent", async (t) => {
+  const { attach, visit } = await cluster(t)
+  await attach(seneca(answering(SHOP)))
+  const app = await attach(seneca(answering(fallback(SHOP))).add(PAY, passOn))
+  await visit(app, PAY, () => fails(act(app, PAY), 'invalid_message'))
+  assert.equal(await outcome(act(app, PAY)), SHOP)
+})
+
+test("a fallback doesn't get a message past a wrapper", async (t) => {
+  const { attach, provide, visit } = await cluster(t)
+  await provide(SHOP)
+  await provide(fallback(SHOP))
+  const app = (await attach(seneca())).wrap(PAY, passOn)
+  await visit(app, PAY)
+  assert.match((await fails(act(app, PAY), 'invalid_message')).message, /skip wrap/)
+})
+
+for (const name of ['a local action', 'a remote action', 'an action behind a client']) {
+  test(`behind a gateway, ${name} only stands in for an allowed pattern`, async (t) => {
+    const place = await cluster(t)
+    const REFUND = 'cmd:refund,role:shop'
+    await place.attach(seneca(answering(SHOP)))
+    const app = await CALLERS[name](place, fallback(SHOP))
+    const ask = await gateway(app, { [SHOP]: true, [PAY]: true, [REFUND]: false })
+    for (const pattern of [PAY, REFUND]) await place.visit(app, pattern)
+    assert.equal(await ask({ role: 'shop', cmd: 'pay' }), SHOP)
+    assert.equal(await ask({ role: 'shop', cmd: 'refund' }), 'not-allowed')
+  })
+}
+
+test("a local pattern that is too long for the agent doesn't cost the others their records", async (t) => {
+  const { attach, visit } = await cluster(t)
+  const app = await attach(seneca(answering(`text:${'x'.repeat(300)}`, SHOP)))
+  await visit(app, PAY)
+  await fails(act(app, PAY), 'act_not_found')
+})
+
+test("Seneca's own actions and declared clients cause no records", async (t) => {
+  const { attach, visit, records } = await cluster(t)
+  const app = (await attach(seneca())).client({ type: 'grapevine', pin: SHOP })
+  for (const pattern of [PAY, 'cmd:listen,kind:radio', 'cmd:stats,kind:radio']) await visit(app, pattern)
+  assert.deepEqual(await records(), [])
+})
+
+test('an agent without records costs a warning, and is sent no fields that it would refuse', async (t) => {
+  const { request } = Agent.prototype
+  t.mock.method(Agent.prototype, 'request', function (name, fields, ...rest) {
+    if (fields?.fallback || fields?.has_fallback) return request.call(this, name, { unknown: true })
+    return request.call(this, name === 'private' ? 'unknown' : name, fields, ...rest)
+  })
+  const { attach, visit } = await cluster(t)
+  const app = seneca(answering(fallback(SHOP)))
+  const warnings = []
+  app.log.warn = (text) => warnings.push(text)
+  await attach(app, { pin: SHOP })
+  await visit(app, PAY, async () => assert.equal(await outcome(act(app, PAY)), PAY))
+  assert.match(warnings.join(), /^the agent is too old[^;]*; upgrade the agent$/)
+})
