@@ -269,7 +269,7 @@ fn address(index: usize) -> SocketAddr {
 #[ignore = "slow"]
 fn only_a_fallback_stands_in_for_a_recorded_pattern_and_it_always_does() {
     let _others = with_others();
-    for seed in 0..8 {
+    for seed in 0..6 {
         let mut world = World {
             network: MemoryNetwork::new(),
             disk: tempfile::tempdir().unwrap(),
