@@ -285,5 +285,5 @@ pub(crate) fn hiding(
     let scope = Scope::new(message, expected.iter().chain([own]));
     let pins = runtime.offered_as(own);
     let better = expected.iter().filter(|it| precedence(it, own).is_lt() && scope.includes(it));
-    better.cloned().find(|it| !passed.contains(it) && !pins.contains(it))
+    better.filter(|it| !passed.contains(it)).find(|it| !pins.contains(it)).cloned()
 }
