@@ -39,6 +39,14 @@ test('start needs a key or permission for a network address', async (t) => {
   await start(t, { ...NETWORK, allowPlaintext: true })
 })
 
+test('start takes the fallbacks from the environment', async (t) => {
+  process.env.GRAPEVINE_FALLBACK = 'cmd:render'
+  defer(t, () => delete process.env.GRAPEVINE_FALLBACK)
+  const node = await start(t, { listen: '127.0.0.1:0' })
+  await node.serve('cmd:render', () => ({}))
+  assert.deepEqual((await node.services())[0].fallbacks, ['cmd:render'])
+})
+
 test('a Gossiper needs a key or permission for a network address', async (t) => {
   const address = '0.0.0.0'
   const settings = { advertise: '127.0.0.1', log: 'error' }

@@ -82,6 +82,15 @@ def test_setting_declares_fallbacks():
         Node(fallback={"cmd": "purge"})
 
 
+def test_variable_declares_fallbacks_for_an_unchanged_application(monkeypatch):
+    monkeypatch.setenv("GRAPEVINE_FALLBACK", "cmd:purge;cmd:read")
+    for settings, expected in ({}, "cmd:purge"), ({"fallback": "cmd:write"}, "cmd:write"):
+        with Node(listen=LOCAL, **settings) as node:
+            for pattern in "cmd:purge", "cmd:write":
+                node.serve(pattern, lambda call: None)
+            assert fallbacks(node) == [expected]
+
+
 def test_fallback_is_restored_after_a_restart_of_the_agent(agent):
     with attach(agent.control, LONG) as node:
         node.serve("cmd:purge", lambda call: None, fallback=True)

@@ -130,7 +130,8 @@ impl ServiceBuilder {
     }
 
     /// Makes the action with exactly this pattern a [fallback](Service::add_fallback), however it is
-    /// added. Call this once for each pattern.
+    /// added. Call this once for each pattern. The default is the list in `GRAPEVINE_FALLBACK`,
+    /// even if the service reads no other variable.
     #[must_use]
     pub fn fallback(mut self, pattern: impl IntoPattern) -> Self {
         if let Some(pattern) = self.pattern("fallback", pattern) {
@@ -304,7 +305,7 @@ impl ServiceBuilder {
     /// # Errors
     /// Returns [`Error::Config`] if a setting is invalid, [`Error::Bind`] if an address can't be
     /// bound, [`Error::Stopped`] if your node has stopped, and any error from [`Builder::start`].
-    pub fn start(self) -> Result<Service, Error> {
+    pub fn start(mut self) -> Result<Service, Error> {
         if let Some(error) = self.first_error {
             return Err(error);
         }
@@ -324,6 +325,7 @@ impl ServiceBuilder {
         if grapevine_cluster::support::has_lost_threads() {
             return Err(Error::Forked);
         }
+        self.config.read_fallbacks()?;
         self.config.check()?;
         let mut gossip = self.gossip.unwrap_or_default();
         if let Some(listen) = self.config.listen

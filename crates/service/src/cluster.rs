@@ -73,15 +73,14 @@ fn describe(runtime: &Runtime, pattern: &Pattern) -> (Status, Own) {
         [Presence::Vacant, Presence::Served].into_iter().find(|it| presences.contains(it));
     let actions = action.iter().chain(behind.iter().map(|it| &it.action));
     let kinds: Kinds = actions.map(|it| it.kinds()).collect();
-    // Once a pin's own action has gone, a more general one could be offered in its place.
-    let is_private = action.is_some() && (!is_open || is_pin);
     let has_successor =
         |it: &Arc<Action>| it.has_worker() || runtime.node.name().as_addr().is_none();
     let own = Own {
         kinds,
         is_offered: presence.is_some(),
-        is_private,
-        has_successor: is_private && action.as_ref().is_some_and(has_successor),
+        is_private: action.is_some() && !is_open,
+        is_pin: action.is_some() && is_pin,
+        has_successor: (is_pin || !is_open) && action.as_ref().is_some_and(has_successor),
         stands_for: behind.map(|it| it.pattern),
     };
     (Status { presence, is_fallback: kinds.has_fallback }, own)

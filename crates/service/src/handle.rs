@@ -80,7 +80,8 @@ impl Service {
     /// bound, and [`Error::Thread`] if a thread can't be started. If the node has stopped, returns
     /// [`Error::Stopped`] or [`Error::ThreadPanicked`].
     #[doc(hidden)]
-    pub fn start(config: ServiceConfig, node: &Node) -> Result<Service, Error> {
+    pub fn start(mut config: ServiceConfig, node: &Node) -> Result<Service, Error> {
+        config.read_fallbacks()?;
         config.check()?;
         node.ensure_running()?;
         if grapevine_cluster::support::is_simulated(node) {

@@ -1,8 +1,10 @@
 //! A service's settings as text, for its builder, the agent and the bindings.
 
-use grapevine_cluster::setting_fields;
-use grapevine_cluster::settings::{ADDRESS, BOOLEAN, COUNT, DURATION, Field, Syntax, name};
+use grapevine_cluster::settings::{
+    ADDRESS, BOOLEAN, COUNT, DURATION, Field, Syntax, name, read_variable,
+};
 use grapevine_cluster::support::{check_host, leftover};
+use grapevine_cluster::{Error, setting_fields};
 
 use crate::config::ServiceConfig;
 use crate::pattern::Pattern;
@@ -43,6 +45,21 @@ pub const SERVICE: &[Field<ServiceConfig>] = setting_fields! {
     "service.connect_timeout", DURATION => connect_timeout,
         "The timeout for opening a connection, 1ms to 1min.";
 };
+
+impl ServiceConfig {
+    /// Takes the fallbacks from `GRAPEVINE_FALLBACK`, unless there are some already. Every service
+    /// reads this variable, so that an operator can declare them for an unchanged application.
+    pub(crate) fn read_fallbacks(&mut self) -> Result<(), Error> {
+        let Some(text) = read_variable("fallback")?.filter(|_| self.fallbacks.is_empty()) else {
+            return Ok(());
+        };
+        let field = Field::named(SERVICE, "fallback")?;
+        for value in field.setting.values(&text)? {
+            field.set(self, value)?;
+        }
+        Ok(())
+    }
+}
 
 const PATTERNS: Syntax<Vec<Pattern>> = Syntax {
     form: "PATTERN",

@@ -34,8 +34,10 @@ pub(crate) struct Own {
     pub(crate) kinds: Kinds,
     /// Whether other members can call it by this pattern.
     pub(crate) is_offered: bool,
-    /// Whether the advertisement alone wouldn't show that its action has gone.
+    /// Whether it has an action that other members can't call by this pattern.
     pub(crate) is_private: bool,
+    /// Whether it has an action and is a pin, so that a more general one could be offered instead.
+    pub(crate) is_pin: bool,
     /// Whether a later run of this member could find a record of its own.
     pub(crate) has_successor: bool,
     /// If it is a pin, the more general action that it calls.
@@ -106,7 +108,8 @@ impl Census {
             if of_winner.is_offered() && of_hidden.is_ordinary_here() {
                 add(winner, of_winner, Reach::Cluster, hidden);
             }
-            if of_winner.own.is_private && of_hidden.is_ordinary() {
+            let guards_pin = of_winner.own.is_pin && of_hidden.own.kinds.has_ordinary;
+            if guards_pin || (of_winner.own.is_private && of_hidden.is_ordinary()) {
                 add(winner, of_winner, Reach::Member, hidden);
             }
         }

@@ -2,12 +2,12 @@
 //!
 //! - The member that has the hidden action creates it, because nobody else may know of that action.
 //! - An operator marks it as retired.
-//! - A provider that starts deletes that mark by its version, so no clock has a say.
+//! - A provider that starts removes that mark by its version, so no clock has a say.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine_cluster::{Error, MemberFilter};
+use grapevine_cluster::{Error, MemberFilter, SharedWrite};
 use log::Level;
 
 use crate::logging::log_limited;
@@ -89,8 +89,9 @@ impl Routes {
         }
         let of_members = state.records.values().filter(|it| it.member.is_some());
         let keys = Vec::from_iter(of_members.filter(|it| it.pattern == *pattern).map(Record::key));
+        let hides = state.records.get(&(pattern.clone(), None)).and_then(|it| it.hides.clone());
         drop(state);
-        let mark = Record::retirement(pattern);
+        let mark = Record { hides, ..Record::retirement(pattern) };
         let mut write = self.shared.set(&mark.key(), &mark)?;
         for key in keys {
             write = self.shared.delete(&key)?;
@@ -108,9 +109,9 @@ impl Routes {
         let mut started = self.started.lock();
         let mut has_changed = false;
         for pattern in std::mem::take(&mut *started) {
-            let mark = Record::retirement(&pattern);
-            if let Some((Record { retired: true, .. }, version)) = self.stored(&mark)
-                && self.shared.edit(&mark.key()).if_version(&version).delete().is_ok()
+            if let Some((mark, version)) = self.stored(&Record::retirement(&pattern))
+                && mark.retired
+                && self.remove_mark(mark, &version).is_ok()
             {
                 log::warn!("{pattern} is no longer retired, because a provider has started here");
                 has_changed = true;
@@ -119,6 +120,19 @@ impl Routes {
         drop(started);
         if has_changed {
             self.read();
+        }
+    }
+
+    /// Restores the record that a mark has replaced, if any, because its writer may be away now.
+    fn remove_mark(&self, mark: Record, version: &str) -> Result<SharedWrite, Error> {
+        let is_offered =
+            self.state.lock().census.get(&mark.pattern).is_some_and(|(it, _)| it.own.is_offered);
+        let key = mark.key();
+        let edit = self.shared.edit(&key).if_version(version);
+        if is_offered && mark.hides.is_some() {
+            edit.set(&Record { retired: false, ..mark })
+        } else {
+            edit.delete()
         }
     }
 

@@ -38,6 +38,19 @@ fn unnamed_program_leaves_no_record_of_its_private_patterns() {
 }
 
 #[test]
+fn pod_whose_pin_is_its_pattern_leaves_no_record_under_its_name() {
+    let _others = with_others();
+    let general = first(server());
+    echo(&general, PURGE, "general");
+    let node = calm().name("pod-1").seed(general.node().addr());
+    let pod = server().pin(DRY).gossip(node).start().unwrap();
+    echo(&pod, DRY, "specific");
+    finds_offers(&pod, PURGE, 1);
+    until("nothing is pending", || pod.stats().unrecorded_patterns == 0);
+    is_recorded(&pod);
+}
+
+#[test]
 fn records_stay_out_of_lists_watches_and_imports() {
     let _others = with_others();
     let (general, _specific) = general_and_specific();

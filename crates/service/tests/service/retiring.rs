@@ -54,6 +54,17 @@ fn early_retirement_only_covers_the_current_providers() {
 }
 
 #[test]
+fn new_provider_is_protected_even_if_the_general_action_is_away() {
+    let _others = with_others();
+    let (general, specific) = general_and_specific();
+    general.remove(PURGE).unwrap();
+    specific.retire(DRY).unwrap();
+    echo(&specific, DRY, "restarted");
+    specific.leave(LONG).unwrap();
+    becomes_absent(&general);
+}
+
+#[test]
 fn retirement_lasts_until_the_general_action_arrives() {
     let _others = with_others();
     let service = first(server());
