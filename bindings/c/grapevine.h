@@ -654,9 +654,9 @@ void gv_withdraw(gv_calls *calls);
  * Tells every member that a pattern is gone for good, so that less specific actions may take its
  * calls. A provider that starts later undoes that, so call this after the last one has stopped.
  *
- * It waits up to 10 seconds until another member has a copy, and otherwise fails with
- * "not_replicated", although the pattern is retired. It fails with "unknown_pattern" if this node
- * has never seen the pattern. You can safely repeat it.
+ * If another member is alive, it waits up to 10 seconds until one has a copy, and otherwise fails
+ * with "not_replicated", although the pattern is retired. It fails with "unknown_pattern" if this
+ * node has never seen the pattern. You can safely repeat it.
  */
 int gv_retire(gv_node *node, const char *pattern);
 

@@ -479,8 +479,8 @@ pub enum Command {
     /// Current providers keep serving the pattern, but one that starts later undoes the retirement.
     /// So run this after the last provider has stopped and, to avoid failed calls, also before.
     ///
-    /// It waits until another member has a copy. The exit status is 1 if that takes more than 10
-    /// seconds, or if the agent has never seen the pattern. You can safely repeat it.
+    /// It waits until another member has a copy, if any is alive. The exit status is 1 if that takes
+    /// more than 10 seconds, or if the agent has never seen the pattern. You can safely repeat it.
     Retire {
         /// The pattern, as `grapevine services` lists it.
         pattern: String,

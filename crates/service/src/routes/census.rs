@@ -49,7 +49,7 @@ pub(super) struct Need {
     pub(super) pattern: Pattern,
     pub(super) reach: Reach,
     pub(super) hidden: Pattern,
-    /// Whether memory is enough, because nobody would ever read the record.
+    /// Whether memory is enough, because no later run is likely to need the record.
     pub(super) is_fleeting: bool,
 }
 
@@ -84,8 +84,7 @@ impl Census {
     pub(super) fn needs(&self, pattern: &Pattern) -> Vec<Need> {
         let mut needs = Vec::new();
         let Some((roles, _)) = self.roles.get(pattern) else { return needs };
-        let mut add = |pattern: &Pattern, roles: &Roles, reach, hidden: &Pattern| {
-            let is_fleeting = reach == Reach::Member && !roles.own.has_successor;
+        let mut add = |pattern: &Pattern, reach, hidden: &Pattern, is_fleeting| {
             needs.push(Need {
                 pattern: pattern.clone(),
                 reach,
@@ -94,7 +93,7 @@ impl Census {
             });
         };
         if roles.is_offered() && roles.priors > 0 {
-            add(pattern, roles, Reach::Cluster, pattern);
+            add(pattern, Reach::Cluster, pattern, false);
         }
         for other in self.overlaps.of(pattern) {
             let mut pair = [(pattern, roles), (other, &self.roles[other].0)];
@@ -106,11 +105,13 @@ impl Census {
                 continue;
             }
             if of_winner.is_offered() && of_hidden.is_ordinary_here() {
-                add(winner, of_winner, Reach::Cluster, hidden);
+                add(winner, Reach::Cluster, hidden, false);
             }
-            let guards_pin = of_winner.own.is_pin && of_hidden.own.kinds.has_ordinary;
-            if guards_pin || (of_winner.own.is_private && of_hidden.is_ordinary()) {
-                add(winner, of_winner, Reach::Member, hidden);
+            let Own { is_private, is_pin, has_successor, .. } = of_winner.own;
+            if (is_private || is_pin) && of_hidden.is_ordinary() {
+                // Every pod with such a pin would leave a record, although few get the other action.
+                let is_worth_a_record = is_private || of_hidden.own.kinds.has_ordinary;
+                add(winner, Reach::Member, hidden, !(is_worth_a_record && has_successor));
             }
         }
         needs

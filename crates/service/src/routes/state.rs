@@ -133,7 +133,10 @@ impl State {
     fn protect(&mut self, pattern: &Pattern) {
         for need in self.census.needs(pattern) {
             let key = (need.pattern.clone(), need.reach);
-            if self.pending.contains_key(&key) || self.is_settled(&need.pattern, need.reach) {
+            let is_covered = |old: &Need| need.is_fleeting || !old.is_fleeting;
+            if self.pending.get(&key).is_some_and(is_covered)
+                || self.is_settled(&need.pattern, need.reach)
+            {
                 continue;
             }
             let beside = || self.pending.values().filter(|it| it.hidden == need.hidden).count();

@@ -48,6 +48,11 @@ fn pod_whose_pin_is_its_pattern_leaves_no_record_under_its_name() {
     finds_offers(&pod, PURGE, 1);
     until("nothing is pending", || pod.stats().unrecorded_patterns == 0);
     is_recorded(&pod);
+
+    pod.remove(DRY).unwrap();
+    echo(&pod, PURGE, "rolled back");
+    assert_eq!(outcome(general.call(DRY)), ABSENT);
+    assert!(pod.services().iter().all(|it| !it.patterns.contains(&dry())));
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn returning_host_withholds_a_key_that_may_have_been_deleted() {
 
 #[test]
 fn keys_that_are_created_again_do_not_hide_the_gap() {
-    for recreated in [1, KEPT / 2] {
+    for recreated in [1, KEPT / 3] {
         let sim = &checked_sim(1);
         let stayed = forget_without_host_0(sim);
         for number in 0..recreated {
@@ -180,6 +180,17 @@ fn host_that_has_missed_fewer_deletions_spreads_its_key() {
         let members = [stayed, Member::join(sim, forgetful(0))];
         converge(sim, &members, "only", Some("old"));
     });
+}
+
+#[test]
+fn host_that_has_only_missed_new_keys_spreads_its_key() {
+    let sim = &checked_sim(1);
+    let [away, stayed] = [0, 1].map(|it| Member::start(sim, forgetful(it)));
+    confirm(away.shared.set("kept", "old"));
+    leave_with_the_only_copy(sim, away);
+    import(&stayed, KEPT, 1);
+    let members = [stayed, Member::join(sim, forgetful(0))];
+    converge(sim, &members, "only", Some("old"));
 }
 
 /// A host that keeps few deletions, and whose seeds are the hosts 0 and 1.
