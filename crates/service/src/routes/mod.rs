@@ -96,6 +96,8 @@ impl Routes {
 
     /// Reads the actions that a member publishes.
     pub(crate) fn refresh(&self, peer: PeerAddr) {
+        // A retirement must apply before the withdrawal that it has caused.
+        self.read();
         let changed = self.directory.refresh(&self.node, peer);
         let now = sync::now();
         self.change(|state| {
@@ -105,8 +107,10 @@ impl Routes {
         });
     }
 
-    /// Reads every member's actions, and the records.
+    /// Reads every member's actions, and the records. After the join, it also ends the retirements
+    /// of the providers that have started before, so that a later retirement stands.
     pub(crate) fn refresh_all(&self) {
+        self.undo_retirements();
         self.read();
         for peer in self.directory.peers() {
             self.refresh(peer);

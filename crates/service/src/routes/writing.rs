@@ -71,9 +71,7 @@ impl Routes {
             started.retain(|pattern| state.census.has_provider(pattern));
         }
         drop(started);
-        if self.node.health().is_ready() {
-            self.undo_retirements();
-        }
+        self.undo_retirements();
     }
 
     /// Marks a pattern as retired, and waits until that is safe. Call it after the join.
@@ -104,7 +102,10 @@ impl Routes {
         write.wait_replicated(RETIRE_TIMEOUT)
     }
 
-    fn undo_retirements(&self) {
+    pub(super) fn undo_retirements(&self) {
+        if !self.node.health().is_ready() {
+            return;
+        }
         // The lock keeps a retirement from overtaking the start of a provider.
         let mut started = self.started.lock();
         let mut has_changed = false;

@@ -39,6 +39,7 @@ pub fn general_and_specific() -> (Service, Service) {
     echo(&general, PURGE, "general");
     echo(&specific, DRY, "specific");
     finds_offers(&general, DRY, 1);
+    specific.wait_joined(LONG).unwrap();
     finds_offers(&specific, PURGE, 1);
     is_recorded(&specific);
     (general, specific)
@@ -167,7 +168,11 @@ fn general_action_does_not_take_over_the_pin_of_an_absent_one() {
         finds_offers(&caller, pin, 1);
         drop(worker);
         finds_offers(&caller, pin, 0);
-        assert_eq!(outcome(caller.call(pin)), format!("{pin} is absent"));
+        until("the pin is absent", || {
+            let outcome = outcome(caller.call(pin));
+            assert_ne!(outcome, "general");
+            outcome == format!("{pin} is absent")
+        });
         host.retire(DRY).unwrap();
         until("the pin is offered again", || outcome(caller.call(pin)) == "general");
     }

@@ -82,6 +82,7 @@ fn no_call_waits_for_the_worker_of_a_retired_pattern() {
         let general = first(server());
         echo(&general, PURGE, "general");
         let host = join(&general, server());
+        host.wait_joined(LONG).unwrap();
         let worker = worker(&host);
         is_recorded(&host);
         if is_early {
