@@ -533,7 +533,11 @@ pub fn whole_milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
 }
 
-pub(crate) fn milliseconds_if_any<S: Serializer>(
+/// Like [`milliseconds`], for an optional duration.
+///
+/// # Errors
+/// Returns the error of the serializer.
+pub fn milliseconds_if_any<S: Serializer>(
     time: &Option<Duration>,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {

@@ -43,7 +43,7 @@ pub use crate::protocol::state::{ROUTES_PREFIX, is_route};
 // Seeds that are this host.
 pub use crate::runtime::host_addresses::is_address_of_host;
 // Durations in JSON.
-pub use crate::member::{milliseconds, whole_milliseconds};
+pub use crate::member::{milliseconds, milliseconds_if_any, whole_milliseconds};
 // The Prometheus text format.
 pub use crate::node::metrics::{Text, label};
 // Threads and sockets are tracked per process, so that a forked child can be handled.

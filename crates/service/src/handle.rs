@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_cluster::support::{DRAIN_TIME, Drain, Listener};
-use grapevine_cluster::{Error, Node, Subscription};
+use grapevine_cluster::{Error, Name, Node, Subscription};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -20,7 +20,7 @@ use crate::error::{ActError, Failure};
 use crate::lock::MutexGuard;
 use crate::message::IntoMessage;
 use crate::pattern::{self, IntoPattern, Pattern};
-use crate::routes::RETIRE_TIMEOUT;
+use crate::routes::{Drained, Routes, WRITE_TIMEOUT};
 use crate::runtime::Runtime;
 use crate::seneca::Mode;
 use crate::server::{Connections, Server, ServerKind};
@@ -326,11 +326,27 @@ impl Service {
     /// - [`Error::Stopped`] if the service is closed.
     pub fn retire(&self, pattern: impl IntoPattern) -> Result<(), Error> {
         let pattern = pattern.into_pattern()?;
-        self.wait_joined(RETIRE_TIMEOUT)?;
+        self.joined_routes()?.retire(&pattern)
+    }
+
+    /// Takes a member out of service, and returns its name. Not public API.
+    #[doc(hidden)]
+    pub fn drain_member(&self, member: Name, drain: Drained) -> Result<Name, Error> {
+        self.joined_routes()?.drain(member, drain)
+    }
+
+    /// Puts a member back in service, and returns its name. Not public API.
+    #[doc(hidden)]
+    pub fn undrain_member(&self, member: Name) -> Result<Name, Error> {
+        self.joined_routes()?.undrain(member)
+    }
+
+    fn joined_routes(&self) -> Result<&Routes, Error> {
+        self.wait_joined(WRITE_TIMEOUT)?;
         if self.is_closed() {
             return Err(Error::Stopped);
         }
-        self.runtime().routes.retire(&pattern)
+        Ok(&self.runtime().routes)
     }
 
     /// Returns the patterns that are [absent](Service::retire), in sorted order.
@@ -516,6 +532,7 @@ impl Service {
             connections: self.inner.connections.number(),
             refused: counters.refused(),
             providers: runtime.directory.stats(),
+            patterns: runtime.routes.stats(),
         }
     }
 

@@ -11,6 +11,7 @@ use crate::context::{Context, Metadata, Waiter};
 use crate::error::ActError;
 use crate::lock::Oneshot;
 use crate::logging::{SLOW, log_limited};
+use crate::meters::{Ending, Sample, Side};
 use crate::net::budget::Reservation;
 use crate::pattern::Pattern;
 use crate::pool::{Admission, Task};
@@ -209,28 +210,37 @@ impl Job {
     fn run(self, admission: Admission) {
         let deadline = if admission == Admission::Granted { self.ends_at } else { self.deadline };
         let timing = Timing { queued: self.queued, dequeued: sync::now(), deadline };
-        match admission {
-            Admission::Refused => self.outcome.give(Err(self.runtime.overloaded())),
-            Admission::Withdrawn => self.outcome.give(Err(gone_before().into_error())),
+        let ending = match admission {
+            Admission::Refused => self.finish(Err(self.runtime.overloaded())),
+            Admission::Withdrawn => self.finish(Err(gone_before().into_error())),
             // The caller has given up.
-            Admission::Expired => {}
+            Admission::Expired => Ending::Failed,
             Admission::Granted if self.mode.is_tell() => self.run_message(),
-            Admission::Granted => self.outcome.give(self.deliver(&mut || {})),
+            Admission::Granted => self.finish(self.deliver(&mut || {})),
+        };
+        if let Origin::Remote { .. } = self.origin {
+            let sample = Sample { side: Side::Provider, time: sync::now() - self.queued, ending };
+            self.runtime.routes.measure(&self.target.pattern, sample);
         }
         timing.log(admission, &self.target.pattern, &self.runtime);
     }
 
-    fn run_message(&self) {
+    fn finish(&self, outcome: Outcome) -> Ending {
+        let ending = Ending::of(&outcome);
+        self.outcome.give(outcome);
+        ending
+    }
+
+    fn run_message(&self) -> Ending {
         let mut is_accepted = false;
         let outcome = self.deliver(&mut || {
             is_accepted = true;
             self.outcome.give(Ok("null".to_owned()));
         });
         if !is_accepted {
-            self.outcome.give(outcome);
-            return;
+            return self.finish(outcome);
         }
-        let Err(error) = outcome else { return };
+        let Err(error) = outcome else { return Ending::Succeeded };
         let counters = &self.runtime.counters;
         if let Origin::Remote { .. } = self.origin {
             count(&counters.request_errors);
@@ -241,6 +251,7 @@ impl Job {
         // The text of a handler's error may quote the message.
         let code = error.code();
         counters.refuse(reason, None, &format!("an accepted message for {pattern}: {code}"));
+        Ending::Failed
     }
 
     fn deliver(&self, on_accepted: &mut dyn FnMut()) -> Outcome {

@@ -1,11 +1,12 @@
 //! Service metrics in the Prometheus text format.
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use grapevine_cluster::support::{Text, label};
 
 use crate::handle::Service;
-use crate::stats::Latency;
+use crate::stats::{Latency, PatternStats};
 
 impl Service {
     /// Returns this service's metrics in the Prometheus text format, ready to append to [the node's
@@ -61,7 +62,69 @@ fn write(service: &Service) -> String {
     text.single("service_connections", "gauge", "Open incoming connections.", calls.connections);
     let refused = calls.refused.iter().map(|(reason, count)| (label("reason", reason), *count));
     text.family("service_refused_total", "counter", "Refused messages and connections.", refused);
+    let is_drained = u8::from(service.runtime().routes.is_drained());
+    text.single("service_drained", "gauge", "Whether this member is drained.", is_drained);
+    by_pattern(&mut text, &calls.patterns);
     text.0
+}
+
+/// One side's calls for a pattern.
+struct Totals {
+    count: u64,
+    errors: u64,
+    time: Duration,
+}
+
+fn by_pattern(text: &mut Text, patterns: &[PatternStats]) {
+    let labeled = Vec::from_iter(patterns.iter().map(|it| (label("pattern", &it.pattern), it)));
+    totals(text, "call", "calls made by this service", &labeled, |it| Totals {
+        count: it.calls,
+        errors: it.call_errors,
+        time: it.call_time,
+    });
+    totals(text, "request", "calls received from other nodes", &labeled, |it| Totals {
+        count: it.requests,
+        errors: it.request_errors,
+        time: it.request_time,
+    });
+    let absent = labeled.iter().filter(|(_, it)| it.absent);
+    text.family(
+        "service_pattern_absent",
+        "gauge",
+        "Patterns without a provider that are recorded, or whose calls have failed since.",
+        absent.map(|(label, _)| (label.clone(), 1)),
+    );
+    let missed = labeled.iter().filter(|(_, it)| it.absent || it.absent_calls > 0);
+    text.family(
+        "service_pattern_absent_calls_total",
+        "counter",
+        "Calls that failed because their pattern had no provider.",
+        missed.map(|(label, it)| (label.clone(), it.absent_calls)),
+    );
+}
+
+fn totals(
+    text: &mut Text,
+    side: &str,
+    subject: &str,
+    labeled: &[(String, &PatternStats)],
+    of: fn(&PatternStats) -> Totals,
+) {
+    let all = labeled.iter().map(|(label, stats)| (label, of(stats)));
+    let used = all.filter(|(_, totals)| totals.count > 0);
+    let name = format!("service_pattern_{side}_duration_seconds");
+    text.head(&name, "summary", &format!("Number and total time of {subject}, by pattern."));
+    for (label, Totals { count, time, .. }) in used.clone() {
+        // Nanoseconds would only make the text longer.
+        let _ = writeln!(text.0, "grapevine_{name}_sum{label} {:.6}", time.as_secs_f64());
+        let _ = writeln!(text.0, "grapevine_{name}_count{label} {count}");
+    }
+    text.family(
+        &format!("service_pattern_{side}_errors_total"),
+        "counter",
+        &format!("Failed {subject}, by pattern."),
+        used.map(|(label, totals)| (label.clone(), totals.errors)),
+    );
 }
 
 fn histogram(text: &mut Text, name: &str, help: &str, latency: &Latency) {

@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use grapevine_cluster::Name;
 use grapevine_cluster::support::milliseconds;
 use serde::{Serialize, Serializer};
 
@@ -52,6 +53,61 @@ pub struct ServiceStats {
     pub refused: BTreeMap<&'static str, u64>,
     /// Statistics for each provider.
     pub providers: Vec<ProviderStats>,
+    /// Statistics for each pattern that has had calls or is absent, in sorted order.
+    pub patterns: Vec<PatternStats>,
+}
+
+/// Statistics about the calls for one action's pattern.
+///
+/// A service measures up to 1,500 patterns. To make room, it drops those that have no provider,
+/// starting with the shortest-lived, and their counters start from zero if they come back.
+///
+/// When serialized, the times are named `call_total_us` and `request_total_us`, and are given in
+/// whole microseconds.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct PatternStats {
+    /// The pattern that the calls were routed by.
+    pub pattern: Pattern,
+    /// The number of completed calls and one-way messages from this service, excluding calls to all.
+    pub calls: u64,
+    /// How many of those failed.
+    pub call_errors: u64,
+    /// Their total time.
+    #[serde(rename = "call_total_us", serialize_with = "microseconds")]
+    pub call_time: Duration,
+    /// The number of completed calls and messages from other nodes.
+    pub requests: u64,
+    /// How many of those failed.
+    pub request_errors: u64,
+    /// Their total time, from arrival to result.
+    #[serde(rename = "request_total_us", serialize_with = "microseconds")]
+    pub request_time: Duration,
+    /// Whether the pattern has no provider although it is wanted: it is
+    /// [recorded](crate::Service::absent), or a call has failed since it lost the last one.
+    pub absent: bool,
+    /// How many of `call_errors` were due to the pattern's absence.
+    pub absent_calls: u64,
+    /// If the pattern has no provider, the member that offered it last, if this one saw that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_provider: Option<Name>,
+}
+
+impl PatternStats {
+    pub(crate) fn new(pattern: Pattern) -> PatternStats {
+        PatternStats {
+            pattern,
+            calls: 0,
+            call_errors: 0,
+            call_time: Duration::ZERO,
+            requests: 0,
+            request_errors: 0,
+            request_time: Duration::ZERO,
+            absent: false,
+            absent_calls: 0,
+            last_provider: None,
+        }
+    }
 }
 
 /// Statistics about this service's calls to one provider.

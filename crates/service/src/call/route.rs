@@ -20,7 +20,7 @@ pub(crate) struct Route {
     pub(super) own: Option<Target>,
     offers: Option<Offers>,
     /// Whether the call belongs to a more specific pattern that has no provider.
-    as_fallback: bool,
+    pub(super) as_fallback: bool,
 }
 
 /// What limits the choice of a pattern.
@@ -33,6 +33,8 @@ pub(crate) struct Search<'a> {
     is_exact: bool,
     passed: &'a [Pattern],
     passed_here: &'a [Pattern],
+    /// A pattern to treat as if it had lost its providers.
+    gone: Option<&'a Pattern>,
 }
 
 impl Route {
@@ -88,14 +90,37 @@ impl<'a> Search<'a> {
             is_exact: false,
             passed: &[],
             passed_here: &[],
+            gone: None,
         }
+    }
+
+    /// Returns this search as it would be if a pattern lost its providers.
+    pub(super) fn without(self, pattern: &'a Pattern) -> Search<'a> {
+        Search { gone: Some(pattern), ..self }
     }
 
     /// Returns `None` if no pattern matches the message.
     pub(crate) fn best_route(&self, fields: &impl Compared) -> Option<Route> {
+        self.with_ranking(fields, |ranked| choose(ranked))
+    }
+
+    /// Passes the routes that a message can take to `read`, the most specific first.
+    pub(super) fn with_ranking<R>(
+        &self,
+        fields: &impl Compared,
+        read: impl FnOnce(&mut dyn Iterator<Item = Route>) -> R,
+    ) -> R {
         let Search { passed, passed_here, .. } = self;
         let mut remote = self.runtime.directory.matching(fields);
-        let here = self.runtime.actions.matching(self.caller, fields);
+        let mut here = self.runtime.actions.matching(self.caller, fields);
+        if let Some(gone) = self.gone {
+            let is_offered_so = |own: &Pattern| self.offered_as(own, fields).as_ref() == Some(gone);
+            here.retain(|own| own.pattern != *gone && !is_offered_so(&own.pattern));
+            remote.retain(|it| it.pattern != *gone || it.expected != Expected::default());
+            if let Some(expected) = remote.iter_mut().find(|it| it.pattern == *gone) {
+                expected.offers = None;
+            }
+        }
         let is_public = |it: &Match| it.offers.is_some() || it.expected.by_cluster;
         // All members must agree on a key's provider, so they can't consider private actions.
         let needs_offer = self.is_sharded
@@ -124,7 +149,7 @@ impl<'a> Search<'a> {
             .filter(|it| self.may_answer(&it.pattern))
             .filter(|it| scope.includes(&it.pattern) && !passed.contains(&it.pattern))
             .peekable();
-        choose(std::iter::from_fn(|| {
+        read(&mut std::iter::from_fn(|| {
             let is_first = |(own, _): &(Pattern, Target)| {
                 remote.peek().is_none_or(|it| precedence(own, &it.pattern).is_le())
             };
@@ -183,6 +208,7 @@ impl Attempt {
             is_exact: self.metadata.is_exact,
             passed: &self.metadata.passed,
             passed_here: &self.metadata.passed_here,
+            gone: None,
         }
     }
 

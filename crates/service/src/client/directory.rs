@@ -6,7 +6,9 @@ use std::time::Instant;
 
 use fastrand::Rng;
 use grapevine_cluster::support::Subscribers;
-use grapevine_cluster::{Member, MemberFilter, MemberState, Node, PeerAddr, Subscription, Value};
+use grapevine_cluster::{
+    Member, MemberFilter, MemberState, Name, Node, PeerAddr, Subscription, Value,
+};
 use log::Level;
 
 use crate::actions::{Kinds, Stance};
@@ -43,6 +45,7 @@ struct State {
     matcher: Matcher<Offers>,
     known: BTreeMap<Source, Known>,
     expected: Matcher<Expected>,
+    drained: BTreeSet<Name>,
     rng: Rng,
 }
 
@@ -153,6 +156,7 @@ impl Known {
 
 impl State {
     fn insert(&mut self, source: Source, known: Known) {
+        known.provider.set_drained(self.drained.contains(&known.provider.name));
         for pattern in &known.info.patterns {
             let offer = Offer {
                 provider: known.provider.clone(),
@@ -211,6 +215,7 @@ impl Directory {
             matcher: Matcher::new(),
             known: BTreeMap::new(),
             expected: Matcher::new(),
+            drained: BTreeSet::new(),
             rng: Rng::with_seed(sync::unpredictable()),
         };
         Directory {
@@ -409,6 +414,27 @@ impl Directory {
         }
         self.publish(&ServiceEvent::RoutesChanged);
         self.wake_waiters(state);
+    }
+
+    pub(crate) fn set_drained(&self, name: &Name, is_drained: bool) {
+        let mut state = self.state.lock();
+        if is_drained {
+            state.drained.insert(name.clone());
+        } else {
+            state.drained.remove(name);
+        }
+        for known in state.known.values().filter(|known| known.provider.name == *name) {
+            known.provider.set_drained(is_drained);
+        }
+    }
+
+    pub(crate) fn is_drained(&self, name: &Name) -> bool {
+        self.state.lock().drained.contains(name)
+    }
+
+    /// Returns the name of the member at this address, if it offers anything.
+    pub(crate) fn provider_name(&self, peer: PeerAddr) -> Option<Name> {
+        self.state.lock().known.get(&Source::Node(peer))?.info.name.clone()
     }
 
     pub(crate) fn expected(&self) -> Vec<Pattern> {

@@ -123,15 +123,41 @@ impl<T> Default for Matcher<T> {
 
 /// Orders two patterns that match the same message, the more specific one first.
 pub(crate) fn precedence(one: &Pattern, other: &Pattern) -> Ordering {
+    difference(one, other).order()
+}
+
+/// The first difference between two patterns, which decides their [`precedence`].
+pub(crate) enum Difference<'p> {
+    Keys(&'p str, &'p str),
+    Values {
+        key: &'p str,
+        one: &'p str,
+        other: &'p str,
+    },
+    /// Their numbers of pairs.
+    Lengths(usize, usize),
+}
+
+pub(crate) fn difference<'p>(one: &'p Pattern, other: &'p Pattern) -> Difference<'p> {
     for ((key, value), (other_key, other_value)) in one.pairs().zip(other.pairs()) {
         if key != other_key {
-            return key_order(key, other_key);
+            return Difference::Keys(key, other_key);
         }
         if value != other_value {
-            return rank(value).cmp(&rank(other_value));
+            return Difference::Values { key, one: value, other: other_value };
         }
     }
-    other.pairs().count().cmp(&one.pairs().count())
+    Difference::Lengths(one.pairs().count(), other.pairs().count())
+}
+
+impl Difference<'_> {
+    pub(crate) fn order(&self) -> Ordering {
+        match self {
+            Difference::Keys(one, other) => key_order(one, other),
+            Difference::Values { one, other, .. } => rank(one).cmp(&rank(other)),
+            Difference::Lengths(one, other) => other.cmp(one),
+        }
+    }
 }
 
 /// Keeps a message's data from selecting anything but a more specific version of the action that

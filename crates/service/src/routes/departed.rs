@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use grapevine_cluster::Name;
+
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::Matcher;
@@ -12,18 +14,24 @@ const MAX_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 pub(super) struct Departed {
-    /// For how long each was on offer.
-    lifetimes: Matcher<Duration>,
+    departures: Matcher<Departure>,
     /// The briefest go first, so that jobs can't push out a service.
     by_lifetime: BTreeSet<(Duration, Pattern)>,
     bytes: usize,
 }
 
+#[derive(Clone)]
+pub(super) struct Departure {
+    /// For how long the pattern was on offer.
+    pub(super) lifetime: Duration,
+    pub(super) last_provider: Option<Name>,
+}
+
 impl Departed {
-    pub(super) fn insert(&mut self, pattern: &Pattern, lifetime: Duration) {
+    pub(super) fn insert(&mut self, pattern: &Pattern, departure: Departure) {
         self.remove(pattern);
-        self.lifetimes.insert(pattern.clone(), lifetime);
-        self.by_lifetime.insert((lifetime, pattern.clone()));
+        self.by_lifetime.insert((departure.lifetime, pattern.clone()));
+        self.departures.insert(pattern.clone(), departure);
         self.bytes += bytes_of(pattern);
         while (self.by_lifetime.len() > MAX_PATTERNS || self.bytes > MAX_BYTES)
             && let Some((_, briefest)) = self.by_lifetime.first().cloned()
@@ -33,10 +41,14 @@ impl Departed {
     }
 
     pub(super) fn remove(&mut self, pattern: &Pattern) {
-        if let Some(lifetime) = self.lifetimes.remove(pattern) {
+        if let Some(Departure { lifetime, .. }) = self.departures.remove(pattern) {
             self.by_lifetime.remove(&(lifetime, pattern.clone()));
             self.bytes -= bytes_of(pattern);
         }
+    }
+
+    pub(super) fn get(&mut self, pattern: &Pattern) -> Option<Departure> {
+        self.departures.get_mut(pattern).cloned()
     }
 
     pub(super) fn patterns(&self) -> impl Iterator<Item = &Pattern> {
@@ -45,7 +57,7 @@ impl Departed {
 
     /// Returns the patterns that accept a message, the most specific first.
     pub(super) fn matching(&self, message: &impl Compared) -> impl Iterator<Item = &Pattern> {
-        self.lifetimes.matching(message).into_iter().map(|(pattern, _)| pattern)
+        self.departures.matching(message).into_iter().map(|(pattern, _)| pattern)
     }
 }
 
@@ -61,9 +73,11 @@ mod tests {
     fn jobs_do_not_push_out_a_lasting_pattern() {
         let lasting: Pattern = "cmd:lasting".parse().unwrap();
         let mut departed = Departed::default();
-        departed.insert(&lasting, Duration::from_secs(60));
+        let after =
+            |seconds| Departure { lifetime: Duration::from_secs(seconds), last_provider: None };
+        departed.insert(&lasting, after(60));
         for number in 0..2 * MAX_PATTERNS {
-            departed.insert(&format!("job:{number}").parse().unwrap(), Duration::from_secs(1));
+            departed.insert(&format!("job:{number}").parse().unwrap(), after(1));
         }
         assert_eq!(departed.patterns().count(), MAX_PATTERNS);
         assert_eq!(departed.matching(&lasting).next(), Some(&lasting));

@@ -2,7 +2,8 @@
 //!
 //! Such a pattern is *expected* until it is retired: it keeps its place in routing without a
 //! provider. `census` finds out which patterns need a record, `writing` makes the records, and
-//! `state` tells the directory which patterns are expected.
+//! `state` tells the directory which patterns are expected. `drains` are kept beside the records,
+//! and `measuring` keeps meters for the patterns that exist.
 
 mod record;
 mod overlaps;
@@ -10,6 +11,8 @@ mod census;
 mod departed;
 mod state;
 mod writing;
+mod drains;
+mod measuring;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,15 +24,17 @@ use log::Level;
 use crate::client::directory::Directory;
 use crate::lock::Mutex;
 use crate::logging::log_limited;
+use crate::meters::Meters;
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
-use crate::sync::{self, Receiver, Sender, bounded};
+use crate::sync::{self, AtomicBool, Ordering, Receiver, Sender, bounded};
 
 use census::Need;
 pub(crate) use census::Own;
+pub use drains::Drained;
 use record::Record;
 use state::State;
-pub(crate) use writing::RETIRE_TIMEOUT;
+pub(crate) use writing::WRITE_TIMEOUT;
 
 /// The locks are in the order in which they are taken, and the directory's comes last.
 pub(crate) struct Routes {
@@ -40,6 +45,9 @@ pub(crate) struct Routes {
     started: Mutex<BTreeSet<Pattern>>,
     watch: Mutex<Watch<SharedEntry>>,
     state: Mutex<State>,
+    /// The same as in `state`, so that a call usually needn't lock that.
+    meters: Arc<Meters>,
+    is_drained: AtomicBool,
     /// Becomes ready when [`Routes::read`] has work to do.
     pub(crate) has_news: Receiver<()>,
     /// Becomes ready when records have changed or are pending.
@@ -61,6 +69,7 @@ impl Routes {
         let shared = node.shared();
         let watch = shared.watch(ROUTES_PREFIX);
         let (review, needs_review) = bounded(1);
+        let state = State::default();
         let routes = Routes {
             node: node.clone(),
             shared,
@@ -68,7 +77,9 @@ impl Routes {
             started: Mutex::default(),
             has_news: watch.readable().clone(),
             watch: Mutex::new(watch),
-            state: Mutex::default(),
+            meters: state.meters.clone(),
+            state: Mutex::new(state),
+            is_drained: AtomicBool::new(false),
             needs_review,
             review,
         };
@@ -80,10 +91,15 @@ impl Routes {
     /// Catches up with the records in the table.
     pub(crate) fn read(&self) {
         for change in self.watch.lock().try_iter() {
-            let Some(record) = Record::of(change.entry()) else { continue };
-            match change {
-                Change::Removed(_) => self.change(|state| state.remove_record(&record)),
-                _ => self.change(|state| state.add_record(record)),
+            let is_removed = matches!(change, Change::Removed(_));
+            if let Some(name) = drains::drained_in(change.entry()) {
+                self.directory.set_drained(&name, !is_removed);
+                self.read_own_drain();
+            }
+            match Record::of(change.entry()) {
+                Some(record) if is_removed => self.change(|state| state.remove_record(&record)),
+                Some(record) => self.change(|state| state.add_record(record)),
+                None => {}
             }
         }
     }
@@ -92,17 +108,31 @@ impl Routes {
     pub(crate) fn read_name(&self) {
         let name = self.node.name().to_string();
         self.change(|state| state.rename(name));
+        let _reading = self.watch.lock();
+        self.read_own_drain();
+    }
+
+    fn read_own_drain(&self) {
+        self.is_drained.store(self.directory.is_drained(&self.node.name()), Ordering::Relaxed);
+    }
+
+    /// Whether an operator has taken this member out of service.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.is_drained.load(Ordering::Relaxed)
     }
 
     /// Reads the actions that a member publishes.
     pub(crate) fn refresh(&self, peer: PeerAddr) {
         // A retirement must apply before the withdrawal that it has caused.
         self.read();
+        let name = self.directory.provider_name(peer);
         let changed = self.directory.refresh(&self.node, peer);
         let now = sync::now();
         self.change(|state| {
             for pattern in &changed {
-                state.update(pattern, now, |roles| roles.remote = self.directory.kinds(pattern));
+                state.update(pattern, name.as_ref(), now, |roles| {
+                    roles.remote = self.directory.kinds(pattern);
+                });
             }
         });
     }
@@ -118,13 +148,14 @@ impl Routes {
     }
 
     pub(crate) fn set_own(&self, pattern: &Pattern, own: Own) {
-        self.change(|state| state.update(pattern, sync::now(), |roles| roles.own = own));
+        let name = self.node.name();
+        self.change(|state| state.update(pattern, Some(&name), sync::now(), |it| it.own = own));
     }
 
     /// Counts one more client that has something for a pattern, or with -1, one fewer.
     pub(crate) fn count_private(&self, pattern: &Pattern, private: Private, step: isize) {
         self.change(|state| {
-            state.update(pattern, sync::now(), |roles| {
+            state.update(pattern, None, sync::now(), |roles| {
                 let count = match private {
                     Private::Action => &mut roles.private_actions,
                     Private::Prior => &mut roles.priors,

@@ -46,13 +46,17 @@ impl Record {
     }
 
     pub(super) fn key(&self) -> String {
-        let name = match &self.member {
-            Some(member) => format!("{} on {member}", self.pattern),
-            None => self.pattern.to_string(),
-        };
-        if ROUTES_PREFIX.len() + name.len() <= MAX_KEY_BYTES {
-            return format!("{ROUTES_PREFIX}{name}");
+        match &self.member {
+            Some(member) => key_for(&format!("{} on {member}", self.pattern)),
+            None => key_for(&self.pattern.to_string()),
         }
-        format!("{ROUTES_PREFIX}#{:032x}", SipHasher13::new().hash(name.as_bytes()).as_u128())
     }
+}
+
+/// Returns the shared key with this name, or with its hash if the name is too long.
+pub(super) fn key_for(name: &str) -> String {
+    if ROUTES_PREFIX.len() + name.len() <= MAX_KEY_BYTES {
+        return format!("{ROUTES_PREFIX}{name}");
+    }
+    format!("{ROUTES_PREFIX}#{:032x}", SipHasher13::new().hash(name.as_bytes()).as_u128())
 }

@@ -1,12 +1,16 @@
 //! Decides which patterns are expected, from the records and the actions that exist.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Instant;
 
+use grapevine_cluster::Name;
+
 use crate::client::directory::Expected;
+use crate::meters::{Gone, Meters};
 use crate::pattern::Pattern;
 use crate::routes::census::{Census, Need, Roles};
-use crate::routes::departed::Departed;
+use crate::routes::departed::{Departed, Departure};
 use crate::routes::record::{Reach, Record, Slot};
 
 /// One action's short-lived neighbors must leave room for the records of the others.
@@ -20,6 +24,7 @@ pub(super) struct State {
     pub(super) name: String,
     pub(super) census: Census,
     pub(super) departed: Departed,
+    pub(super) meters: Arc<Meters>,
     pub(super) records: BTreeMap<Slot, Record>,
     /// What is needed but not recorded.
     pub(super) pending: BTreeMap<(Pattern, Reach), Need>,
@@ -30,10 +35,11 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Changes what a pattern is to this member.
+    /// Changes what a pattern is to this member. `provider` is the member whose offers have changed.
     pub(super) fn update(
         &mut self,
         pattern: &Pattern,
+        provider: Option<&Name>,
         now: Instant,
         edit: impl FnOnce(&mut Roles),
     ) {
@@ -45,8 +51,14 @@ impl State {
         }
         if roles.has_provider() {
             self.departed.remove(pattern);
-        } else if before.has_provider() && !self.is_retired(pattern) {
-            self.departed.insert(pattern, now - since);
+            self.meters.set_gone(pattern, None);
+        } else if before.has_provider() {
+            let lifetime = now - since;
+            self.meters.set_gone(pattern, Some(Gone::after(lifetime)));
+            if !self.is_retired(pattern) {
+                self.departed
+                    .insert(pattern, Departure { lifetime, last_provider: provider.cloned() });
+            }
         }
         self.census.set(pattern, roles, now);
         self.protect(pattern);

@@ -18,8 +18,8 @@ use crate::routes::state::{MAX_PER_ACTION, State};
 
 /// The most records that are made of each reach. The rest of their room is for retirements.
 const MAX_PER_REACH: usize = 3_072;
-/// How long a retirement waits for the join, and then for its confirmation.
-pub(crate) const RETIRE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an operator's write waits for the join, and then for its confirmation.
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Beyond this many starts before the join, those whose provider has gone again are forgotten.
 const MAX_STARTED: usize = 4_096;
 const SIMILAR_PATTERNS: usize = 3;
@@ -94,12 +94,17 @@ impl Routes {
         for key in keys {
             write = self.shared.delete(&key)?;
         }
+        self.confirm(&write)
+    }
+
+    /// Applies an operator's write here, and waits until it is safe.
+    pub(super) fn confirm(&self, write: &SharedWrite) -> Result<(), Error> {
         self.read();
-        // The last provider may have been the only peer. A mark that is lost runs no wrong action.
+        // The last provider may have been the only peer. If the write is lost, no wrong action runs.
         if self.node.members(MemberFilter::alive().without_self()).is_empty() {
-            return write.wait_saved(RETIRE_TIMEOUT);
+            return write.wait_saved(WRITE_TIMEOUT);
         }
-        write.wait_replicated(RETIRE_TIMEOUT)
+        write.wait_replicated(WRITE_TIMEOUT)
     }
 
     pub(super) fn undo_retirements(&self) {

@@ -16,6 +16,7 @@ use crate::error::{ActError, code};
 use crate::fields::Fields;
 use crate::local::{self, LocalCall, Origin, Timing};
 use crate::logging::log_limited;
+use crate::meters::{self, Sample, Side};
 use crate::net::budget::Reservation;
 use crate::net::encryption::{Protection, Refused};
 use crate::net::handshake::{self, Handshake};
@@ -472,7 +473,7 @@ impl Job {
         let ready = self.prepare(admission, &runtime);
         let was_run = ready.is_ok();
         let outcome = ready.and_then(|()| self.deliver(&runtime));
-        // If the targets were handed to other threads, those log the call.
+        // If the targets were handed to other threads, those log and measure the call.
         if let Some(target) = self.targets.first() {
             timing.log(admission, &target.pattern, &runtime);
         }
@@ -480,7 +481,13 @@ impl Job {
             count(&runtime.counters.request_errors);
         }
         let finished = sync::now();
-        runtime.counters.request_time.add(finished - self.received);
+        let time = finished - self.received;
+        runtime.counters.request_time.add(time);
+        if let Some(target) = self.targets.first() {
+            let sample =
+                Sample { side: Side::Provider, time, ending: meters::Ending::of(&outcome) };
+            runtime.routes.measure(&target.pattern, sample);
+        }
         let answer = if self.sync { self.answer(&outcome, finished, &runtime) } else { Vec::new() };
         let answer = Arc::new(answer);
         // Store the answer before sending it, so that a repeated request finds it.
