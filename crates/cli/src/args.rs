@@ -278,6 +278,7 @@ pub enum Command {
     /// ZONE      the member's zone (shown if any member has one)
     /// STATE     joining, alive, suspected, duplicate, failed or left
     /// SINCE     how long ago it last changed state or restarted
+    /// DRAIN     whether it is drained, for how long and why (shown if any member is)
     ///
     /// With --wide:
     /// RTT       the smoothed round-trip time from the agent to it
@@ -460,6 +461,8 @@ pub enum Command {
         client: ClientArgs,
     },
     /// List the members that offer actions, and their patterns.
+    ///
+    /// A second table shows the calls that the agent has made and received for each pattern.
     Services(ClientArgs),
     /// Call an action on a member that offers it, and print the result as JSON.
     Act(Box<ActArgs>),
@@ -470,6 +473,19 @@ pub enum Command {
     ActAll(Box<CallArgs>),
     /// Send a message to every handler of an action, and print how many accepted it.
     TellAll(Box<CallArgs>),
+    /// Explain where `act` would send a message, without making the call.
+    ///
+    /// This shows the pattern that wins and its providers, what would happen without them, and why
+    /// the other matching patterns lose.
+    Route {
+        /// The message, as for `act`.
+        pattern: String,
+        /// The message, or additional fields for it, as a JSON object.
+        #[arg(value_name = "JSON")]
+        data: Option<String>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
     /// Tell every member that a pattern is gone for good.
     ///
     /// The cluster records each pattern that hides another action. While such a pattern has no
@@ -494,6 +510,32 @@ pub enum Command {
     Health(ClientArgs),
     /// Print the agent's gossip and service counters.
     Stats(ClientArgs),
+    /// Take a member out of service, from any host.
+    ///
+    /// Its calls go to other providers of the same pattern, and its agent withdraws the announced
+    /// keys under service/. The command lists the patterns and keys that still depend on it.
+    ///
+    /// The drain goes by name, so it outlasts a restart. It ends with `undrain` or its --ttl.
+    Drain {
+        /// The member's name or ADDRESS:PORT.
+        member: String,
+        /// Say why. The note starts with your user name, is up to 128 bytes long in all, and appears
+        /// in `members`.
+        #[arg(long, value_name = "TEXT")]
+        note: Option<String>,
+        /// Put the member back in service after this time.
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        ttl: Option<Duration>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Put a drained member back in service.
+    Undrain {
+        /// The member's name or ADDRESS:PORT. It may have been forgotten.
+        member: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
     /// Make every member forget a failed or departed peer, along with its map.
     Forget {
         /// The member's name or ADDRESS:PORT.

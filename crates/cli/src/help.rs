@@ -10,8 +10,11 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ),
     ("Members' keys", &["set", "update", "delete", "announce", "get", "keys", "find", "watch"]),
     ("Shared keys and topics", &["shared", "publish", "subscribe"]),
-    ("Services", &["services", "act", "act-all", "tell-all", "retire"]),
-    ("Operations", &["health", "stats", "keygen", "keyring", "completions", "version"]),
+    ("Services", &["services", "act", "act-all", "tell-all", "route", "retire"]),
+    (
+        "Operations",
+        &["health", "stats", "drain", "undrain", "keygen", "keyring", "completions", "version"],
+    ),
 ];
 
 /// The help topics in display order, each with its option IDs. A trailing `*` matches any suffix,

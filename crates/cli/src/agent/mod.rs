@@ -21,7 +21,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Sender, bounded, never, select};
+use crossbeam_channel::{Sender, after, bounded, never, select};
+use grapevine_cluster::support::ROUTES_PREFIX;
 use grapevine_cluster::{Builder, Error, EventFilter, EventKind, Node, Subscription};
 use grapevine_service::Service;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
@@ -30,6 +31,7 @@ use signal_hook::iterator::Signals;
 use crate::agent::configuration::Configuration;
 use crate::agent::control::{Control, ControlGroup, Socket};
 use crate::agent::hook::Hook;
+use crate::agent::requests::joining::JOIN_WAIT;
 use crate::agent::running::{Agent, End, Parts, Setup};
 use crate::agent::serve::Commands;
 use crate::agent::state::ledger::Ledger;
@@ -186,6 +188,10 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         system::notify(system::READY);
     }
     let restore_timer = agent.restore_timer();
+    let routes = agent.shared.watch(ROUTES_PREFIX);
+    let ready = agent.node.subscribe(EventFilter::all().kinds([EventKind::Ready]));
+    let join_timer = after(JOIN_WAIT);
+    agent.own_keys.lock().review_drain();
     // This loop does not depend on the threads that write events, because a reader may block them.
     let end = loop {
         select! {
@@ -193,6 +199,15 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
             recv(stopped.readable()) -> _ => break End::Stopped,
             recv(reloads) -> _ => agent.reload(configuration),
             recv(restore_timer) -> _ => agent.own_keys.lock().stop_waiting(),
+            recv(join_timer) -> _ => agent.own_keys.lock().decide_duty(),
+            recv(ready.readable()) -> _ => {
+                ready.skip_waiting();
+                agent.own_keys.lock().review_drain();
+            }
+            recv(routes.readable()) -> _ => {
+                routes.try_iter().for_each(drop);
+                agent.own_keys.lock().review_drain();
+            }
         }
     };
     if is_service {

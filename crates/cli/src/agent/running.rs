@@ -170,6 +170,8 @@ impl Agent {
     pub fn wait_for_join(&self, timeout: Duration) -> Result<(), Error> {
         if !self.joined.load(Ordering::Acquire) {
             self.service.wait_joined(timeout)?;
+            // A client that has waited expects to find what it has announced.
+            self.own_keys.lock().review_drain();
             self.joined.store(true, Ordering::Release);
         }
         Ok(())

@@ -25,6 +25,7 @@ use crate::agent::requests::offers::Offers;
 use crate::agent::requests::order::{Lane, Order};
 use crate::agent::requests::request::{Drain, Request, RequestLine};
 use crate::agent::requests::requester::Interest;
+use crate::agent::requests::routes;
 use crate::agent::requests::shared::{Attempt, Started, Task};
 use crate::agent::requests::streams::{Stream, Subscribe};
 use crate::agent::requests::waits::{Outcome, Wait};
@@ -333,7 +334,10 @@ impl Session {
             Request::Join(join) => answer::join(join),
             Request::WaitJoined(wait) => answer::wait_joined(wait),
             Request::Services(query) => query.answer(agent)?,
-            Request::Retire(retire) => answer::retire(retire),
+            Request::Retire(retire) => routes::retire(retire),
+            Request::Route(query) => query.answer(agent)?,
+            Request::DrainMember(drain) => routes::drain(drain),
+            Request::UndrainMember(undrain) => routes::undrain(undrain),
             Request::Stats => Outcome::Reply(answer::stats(agent)),
             Request::Health => Outcome::Reply(answer::health(agent)),
             Request::Metrics => Outcome::Reply(answer::metrics(agent)),

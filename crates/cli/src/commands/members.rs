@@ -27,6 +27,7 @@ pub fn run(args: MembersArgs) -> Result<(), Failure> {
         let columns = Columns {
             name: members.iter().any(has_name),
             zone: members.iter().any(|member| member.get("zone").is_string()),
+            drain: members.iter().any(|member| member.has("drained")),
             diagnostics: wide,
             keys,
         };
@@ -40,6 +41,7 @@ pub fn run(args: MembersArgs) -> Result<(), Failure> {
 struct Columns {
     name: bool,
     zone: bool,
+    drain: bool,
     diagnostics: bool,
     keys: Vec<String>,
 }
@@ -55,6 +57,9 @@ impl Columns {
             cells.extend(heading(&[], &DIAGNOSTICS));
         }
         cells.extend(self.keys.iter().map(|key| Cell::left(printable(key)).styled(table::HEADING)));
+        if self.drain {
+            cells.extend(heading(&["DRAIN"], &[]));
+        }
         cells
     }
 
@@ -81,8 +86,22 @@ impl Columns {
         }
         let values = member.object("values").unwrap_or_default();
         cells.extend(self.keys.iter().map(|key| optional(values.json(key))));
+        if self.drain {
+            cells.push(Cell::left(member.object("drained").as_ref().map_or("-".into(), drain)));
+        }
         cells
     }
+}
+
+fn drain(drained: &Object) -> String {
+    let mut text = "drained".to_owned();
+    if let Some(ttl) = drained.get("ttl_ms").as_u64() {
+        text += &format!(" for another {}", plain::age(Duration::from_millis(ttl)));
+    }
+    if let Some(note) = drained.text("note") {
+        text += &format!(" ({})", printable(&note));
+    }
+    text
 }
 
 fn has_name(member: &Object) -> bool {

@@ -2,12 +2,15 @@
 
 mod backup;
 mod discovery;
+mod drain;
 pub mod filter;
 mod history;
 mod keyring;
 mod link;
 mod members;
+mod route;
 mod scope;
+mod service_stats;
 mod services;
 mod shared;
 mod shared_write;
@@ -95,11 +98,16 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Subscribe { topic, client } => {
             streams::print(Stream::Messages { topic: &topic }, &client)
         }
-        Command::Services(args) => show(&args, "services", &[], services::list),
+        Command::Services(args) => services::list(&args),
         Command::Act(args) => services::act(&args),
         Command::ActAll(args) => services::act_all(&args),
         Command::TellAll(args) => services::tell_all(&args),
         Command::Retire { pattern, client } => services::retire(&pattern, &client),
+        Command::Route { pattern, data, client } => route::run(&pattern, data.as_deref(), &client),
+        Command::Drain { member, note, ttl, client } => {
+            drain::drain(&member, note.as_deref(), ttl, &client)
+        }
+        Command::Undrain { member, client } => drain::undrain(&member, &client),
         Command::Health(args) => health(&args),
         Command::Stats(args) => show(&args, "stats", &[], stats),
         Command::Forget { member, client } => {
@@ -379,7 +387,7 @@ fn stats(reply: &Object) -> Vec<String> {
         }
     }
     let mut lines = aligned(&rows);
-    lines.extend(services::stats(service));
+    lines.extend(service_stats::lines(service));
     lines
 }
 

@@ -1,29 +1,43 @@
-//! The `services`, `retire` and `act` commands, and the service counters in `stats`.
+//! The `services`, `retire` and `act` commands.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use grapevine_service::{self as service, Pattern, json};
+use grapevine_service::{self as service, CallMessage, Pattern, json};
 use serde_json::{Map, Value};
 
 use super::shared_write::error_reply;
-use super::{aligned, counters, heading, json_of, nothing, print};
+use super::{aligned, heading, json_of, nothing, print, service_stats};
 use crate::args::{ActArgs, CallArgs, ClientArgs};
-use crate::client::{Client, Field, has_feature, refused_or_too_old};
+use crate::client::{Client, Field, has_feature, refused, refused_or_too_old};
 use crate::failure::Failure;
 use crate::json_text::{self, Object};
-use crate::plain::{self, printable, printable_json};
+use crate::plain::{printable, printable_json};
 use crate::protocol::{ROUTES, ReplyError};
 use crate::table::Cell;
 use grapevine_embed::{unix_milliseconds, whole_milliseconds};
 
-/// How late an agent may start a retirement. This covers its wait for the join, and ends before the
+/// How late an agent may start a retirement or a drain. This covers its wait for the join, and ends before the
 /// command gives up.
-const RETIRE_DEADLINE: Duration = Duration::from_secs(12);
+const WRITE_DEADLINE: Duration = Duration::from_secs(12);
 
-/// The members that offer actions, with one pattern per line, and then the absent and retired
-/// patterns.
-pub fn list(reply: &Object) -> Vec<String> {
+/// Lists the actions, and the agent's calls to each.
+pub fn list(args: &ClientArgs) -> Result<(), Failure> {
+    let mut client = Client::connect(args.agent.control.as_deref())?;
+    let mut reply = client.exchange("services", &[])?;
+    if reply.has("ok") {
+        let stats = client.request("stats", &[])?.get("stats");
+        if let Some(patterns) = stats["service"].get("patterns") {
+            reply.insert("patterns", patterns.to_string());
+        }
+    }
+    print(args, reply, refused, table)
+}
+
+/// The members that offer actions, with one pattern per line, then the absent and retired patterns,
+/// and then the calls for those that are offered or absent.
+fn table(reply: &Object) -> Vec<String> {
+    let mut listed = BTreeSet::new();
     let mut rows = vec![heading(&["NAME", "ADDRESS", "PATTERN"], &[])];
     for service in reply.get("services").as_array().into_iter().flatten() {
         let mark = if service["self"] == true { " *" } else { "" };
@@ -40,14 +54,30 @@ pub fn list(reply: &Object) -> Vec<String> {
                 row.push(Cell::left("(fallback)"));
             }
             rows.push(row);
+            listed.insert(pattern.to_owned());
         }
     }
-    for state in ["absent", "retired"] {
-        for pattern in reply.items(state).filter_map(json_text::string) {
-            rows.push(["-", &format!("({state})"), &printable(&pattern)].map(Cell::left).to_vec());
+    let measured = reply.get("patterns");
+    let measured = measured.as_array().into_iter().flatten();
+    let measured =
+        BTreeMap::from_iter(measured.filter_map(|it| Some((it["pattern"].as_str()?, it))));
+    let mut absent = BTreeSet::from_iter(reply.items("absent").filter_map(json_text::string));
+    let missed = measured.iter().filter(|(_, stats)| stats["absent"] == true);
+    absent
+        .extend(missed.map(|(pattern, _)| (*pattern).to_owned()).filter(|it| !listed.contains(it)));
+    for pattern in absent {
+        let mut row = ["-", "(absent)", &printable(&pattern)].map(Cell::left).to_vec();
+        if let Some(name) = measured.get(&*pattern).and_then(|it| it["last_provider"].as_str()) {
+            row.push(Cell::left(format!("(last offered by {})", printable(name))));
         }
+        rows.push(row);
+        listed.insert(pattern);
     }
-    aligned(&rows)
+    for pattern in reply.items("retired").filter_map(json_text::string) {
+        rows.push(["-", "(retired)", &printable(&pattern)].map(Cell::left).to_vec());
+    }
+    let calls = listed.iter().filter_map(|pattern| measured.get(&**pattern).copied());
+    [aligned(&rows), service_stats::by_pattern(calls)].concat()
 }
 
 /// Retires a pattern on every member.
@@ -57,17 +87,30 @@ pub fn retire(pattern: &str, args: &ClientArgs) -> Result<(), Failure> {
     let mut client = Client::connect(args.agent.control.as_deref())?;
     let mut fields = vec![("pattern", pattern.to_string().into())];
     if has_feature(&client.request("health", &[])?, ROUTES) {
-        fields.push(("deadline_ms", unix_milliseconds(SystemTime::now() + RETIRE_DEADLINE).into()));
+        fields.push(deadline_field());
     }
-    // The usual timeout is left for the confirmation.
-    client.allow(RETIRE_DEADLINE)?;
-    let mut reply = client.exchange("retire", &fields)?;
+    let mut reply = write_route(&mut client, "retire", &fields)?;
     // An older agent reports an unknown pattern as a success.
     if reply.get("known") == false {
         let error = grapevine_cluster::Error::unknown_pattern(pattern.to_string(), Vec::new());
         reply = error_reply(&ReplyError::from(error));
     }
     print(args, reply, refused_or_too_old, nothing)
+}
+
+/// Keeps a paused agent from making a write after the command has given up.
+pub fn deadline_field() -> (&'static str, Field) {
+    ("deadline_ms", unix_milliseconds(SystemTime::now() + WRITE_DEADLINE).into())
+}
+
+/// Sends a request with a [`deadline_field`]. The usual timeout is left for the confirmation.
+pub fn write_route(
+    client: &mut Client,
+    name: &str,
+    fields: &[(&str, Field)],
+) -> Result<Object, Failure> {
+    client.allow(WRITE_DEADLINE)?;
+    client.exchange(name, fields)
 }
 
 /// Calls an action, and prints its result.
@@ -112,8 +155,7 @@ fn call(
     args: &CallArgs,
     options: &[(&'static str, Field)],
 ) -> Result<Object, Failure> {
-    let message = service::typed_message(&args.pattern, args.message.as_deref())
-        .map_err(|error| Failure::Usage(error.to_string()))?;
+    let (message, content) = message_fields(&args.pattern, args.message.as_deref())?;
     let timeout = args.timeout.into_iter().chain(message.timeout()).min();
     // The clock keeps running even while a busy or suspended agent hasn't read the request.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -124,11 +166,7 @@ fn call(
         None => default_timeout(&mut client)?,
     };
     client.allow(wait)?;
-    let data = json_text::compact(args.message.as_deref().unwrap_or("{}"))
-        .map_err(|error| Failure::Usage(format!("the data is not JSON: {error}")))?;
     let fields = [
-        ("message", message.pattern().clone().into()),
-        ("data", Field(data)),
         ("timeout_ms", args.timeout.map(whole_milliseconds).into()),
         ("deadline_ms", deadline.map(whole_milliseconds).into()),
         (
@@ -139,7 +177,20 @@ fn call(
         ("prior", args.prior.into()),
         ("detached", args.detached.into()),
     ];
-    client.exchange(request, &[&fields, options].concat())
+    client.exchange(request, &[&content[..], &fields, options].concat())
+}
+
+/// Checks a message as it was typed, and returns it with the fields that carry it in a request.
+pub fn message_fields(
+    pattern: &str,
+    data: Option<&str>,
+) -> Result<(CallMessage, [(&'static str, Field); 2]), Failure> {
+    let message =
+        service::typed_message(pattern, data).map_err(|error| Failure::Usage(error.to_string()))?;
+    let data = json_text::compact(data.unwrap_or("{}"))
+        .map_err(|error| Failure::Usage(format!("the data is not JSON: {error}")))?;
+    let fields = [("message", message.pattern().clone().into()), ("data", Field(data))];
+    Ok((message, fields))
 }
 
 /// Asks the agent for its `service.timeout` setting.
@@ -155,7 +206,7 @@ fn print_field(args: &CallArgs, reply: Object, field: &str) -> Result<(), Failur
     })
 }
 
-fn failure(error: &Object) -> Failure {
+pub fn failure(error: &Object) -> Failure {
     let shown = error_text(error);
     if error.get("code") == "invalid_message" {
         Failure::Usage(shown)
@@ -181,58 +232,4 @@ fn object(name: &str, text: &str) -> Result<Map<String, Value>, Failure> {
         }
         Err(error) => Err(Failure::Usage(format!("{name}: invalid JSON: {error}"))),
     }
-}
-
-/// The counters of the service, and a table of providers.
-pub fn stats(stats: &Value) -> Vec<String> {
-    let mut rows = Vec::new();
-    for (name, value) in stats.as_object().into_iter().flatten() {
-        match (name.as_str(), name.strip_suffix("_us")) {
-            ("providers", _) => {}
-            (_, Some(name)) => rows.extend(times(name, value)),
-            (name, None) => rows.extend(counters(&format!("service {name}"), value)),
-        }
-    }
-    let mut lines = aligned(&rows);
-    let providers = stats["providers"].as_array().into_iter().flatten();
-    let mut rows = vec![heading(
-        &["PROVIDER"],
-        &["CALLS", "UNANSWERED", "IN FLIGHT", "CONNECTIONS", "BACKOFF", "EJECTED FOR"],
-    )];
-    rows.extend(providers.map(provider));
-    if rows.len() > 1 {
-        lines.push(String::new());
-        lines.extend(aligned(&rows));
-    }
-    lines
-}
-
-/// The percentiles of a duration, if anything was measured.
-fn times(name: &str, value: &Value) -> Vec<Vec<Cell>> {
-    let times = value.as_object().into_iter().flatten().filter(|_| value["max"] != 0);
-    let row = |(percentile, micros): (&String, &Value)| {
-        let time = Duration::from_micros(micros.as_u64().unwrap_or_default());
-        vec![
-            Cell::left(format!("service {name} time {percentile}")),
-            Cell::right(format!("{time:.1?}")),
-        ]
-    };
-    times.map(row).collect()
-}
-
-fn provider(provider: &Value) -> Vec<Cell> {
-    let number = |field: &str| provider[field].as_u64().unwrap_or_default();
-    let backoff = match number("backoff_ms") {
-        0 => String::new(),
-        backoff => plain::duration(Duration::from_millis(backoff)),
-    };
-    let mut cells = vec![Cell::left(printable(provider["addr"].as_str().unwrap_or_default()))];
-    cells.extend(
-        ["calls", "unanswered", "in_flight", "connections"]
-            .map(|field| Cell::right(number(field).to_string())),
-    );
-    cells.push(Cell::right(backoff));
-    let ejected = provider["ejected"].as_array().into_iter().flatten().filter_map(Value::as_str);
-    cells.push(Cell::right(printable(&Vec::from_iter(ejected).join(" "))));
-    cells
 }

@@ -192,7 +192,7 @@ fn with_outcome(mut reply: Object, fate: &Fate) -> Object {
 }
 
 /// Puts the user's name before the note.
-fn signed(name: &str, note: Option<&str>) -> Result<String, ReplyError> {
+pub fn signed(name: &str, note: Option<&str>) -> Result<String, ReplyError> {
     let fits = |(at, c): &(usize, char)| at + c.len_utf8() <= MAX_NAME_BYTES;
     let name: String = name.char_indices().take_while(fits).map(|(_, c)| c).collect();
     let Some(note) = note else { return Ok(name) };
@@ -209,7 +209,7 @@ fn signed(name: &str, note: Option<&str>) -> Result<String, ReplyError> {
 }
 
 /// Under `sudo`, this is the user who ran it. A container's user may have only a number.
-fn user_name() -> String {
+pub fn user_name() -> String {
     let id = Uid::current();
     let sudo_user = env::var("SUDO_USER").ok().filter(|name| !name.is_empty());
     let name = sudo_user.or_else(|| Some(User::from_uid(id).ok()??.name));

@@ -13,7 +13,7 @@ use grapevine_cluster::{
     Entry, Error, Event, Health, Key, Member, Name, Node, PeerAddr, SharedEntry, Value,
 };
 use grapevine_service::log_limited;
-use grapevine_service::{IncomingCall, ServiceEvent};
+use grapevine_service::{Drained, IncomingCall, ServiceEvent};
 use log::Level;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -34,6 +34,9 @@ pub const ROUTES: &str = "routes";
 
 /// What `health` lists for clients, because an agent refuses a request with a field that it lacks.
 pub const FEATURES: &[&str] = &[SHARED_EDITS, ROUTES];
+
+/// A drained agent withdraws the announced keys under this prefix.
+pub const SERVICE_PREFIX: &str = "service/";
 
 /// The time that clients have to reconnect to a new agent, and to offer their patterns again.
 pub const RESTORE_TIME: Duration = Duration::from_secs(1);
@@ -191,6 +194,11 @@ pub enum Reply {
     Retired {
         known: bool,
     },
+    Route(Box<grapevine_service::Explanation>),
+    /// The member that a request was about, which it may have given by address.
+    Named {
+        name: Name,
+    },
     Result {
         result: Box<RawValue>,
     },
@@ -256,12 +264,15 @@ pub struct MemberLine {
     info: Member,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub values: BTreeMap<String, Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drained: Option<Drained>,
 }
 
 impl MemberLine {
     pub fn new(node: &Node, info: Member, keys: &[String]) -> MemberLine {
         let value = |key: &String| Some((key.clone(), node.value(info.peer, key)?));
-        MemberLine { values: keys.iter().filter_map(value).collect(), info }
+        let drained = Drained::of(node, &info.name);
+        MemberLine { values: keys.iter().filter_map(value).collect(), drained, info }
     }
 }
 

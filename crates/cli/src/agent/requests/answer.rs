@@ -9,7 +9,7 @@ use grapevine_service::{self as service, ActError, ServiceInfo};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::agent::requests::joining::{Query, WhileJoining, check_deadline, time_until, wait_time};
+use crate::agent::requests::joining::{Query, WhileJoining, wait_time};
 use crate::agent::requests::waits::{MAX_WAIT, Outcome};
 use crate::agent::running::Agent;
 use crate::agent::state::ledger::Kind;
@@ -129,14 +129,6 @@ pub struct Forget {
 #[serde(deny_unknown_fields)]
 pub struct Services {}
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Retire {
-    pattern: grapevine_service::Pattern,
-    timeout_ms: Option<u64>,
-    deadline_ms: Option<u64>,
-}
-
 /// The default timeout of `ping`.
 const PING_WAIT: Duration = Duration::from_secs(2);
 
@@ -231,19 +223,6 @@ impl Query for Services {
         }
         Ok(Reply::Services { services, absent, retired: agent.service.retired() })
     }
-}
-
-pub fn retire(Retire { pattern, timeout_ms, deadline_ms }: Retire) -> Outcome {
-    Outcome::wait(move |agent, client| {
-        let patience = client.time_left(wait_time(timeout_ms)).min(time_until(deadline_ms));
-        let joined = client.wait_for_join(agent, patience).map_err(ReplyError::from);
-        joined.and_then(|()| check_deadline(deadline_ms)).map_err(ReplyError::unwritten)?;
-        if client.is_gone() {
-            return Err(ReplyError::new("timed_out", "the request was canceled").unwritten());
-        }
-        agent.service.retire(pattern)?;
-        Ok(Reply::Retired { known: true })
-    })
 }
 
 impl Query for Forget {

@@ -48,11 +48,7 @@ impl Act {
         request: &str,
         mut options: Fields<'_>,
     ) -> Result<Act, ReplyError> {
-        // An object, or a string like `role:api,cmd:add`.
-        let message = options.remove("message");
-        let message = message
-            .ok_or_else(|| bad_fields(request, &serde::de::Error::missing_field("message")))?;
-        let data = options.remove("data").map(RawValue::get).filter(|data| *data != "null");
+        let message = take_message(request, &mut options)?;
         let Deadline { deadline_ms } =
             fields_of(request, options.remove_entry("deadline_ms").into_iter().collect())?;
         if let Some(custom) = options.get("custom") {
@@ -60,8 +56,6 @@ impl Act {
         }
         let options =
             CallOptions::with_routing(options).map_err(|error| bad_fields(request, &error))?;
-        let pattern = json_text::string(message.get());
-        let message = service::message(pattern.as_deref().unwrap_or(message.get()), data)?;
         let deadline = deadline_ms.map(Duration::from_millis);
         Ok(Act { kind, message, options, deadline, context: None, is_resumed: false })
     }
@@ -181,6 +175,17 @@ impl Act {
         let in_message = self.message.timeout();
         self.options.timeout.into_iter().chain(in_message).min().unwrap_or(agent.call_timeout)
     }
+}
+
+/// Reads a request's `message` and `data`.
+pub fn take_message(request: &str, fields: &mut Fields<'_>) -> Result<CallMessage, ReplyError> {
+    // An object, or a string like `role:api,cmd:add`.
+    let message = fields.remove("message");
+    let message =
+        message.ok_or_else(|| bad_fields(request, &serde::de::Error::missing_field("message")))?;
+    let data = fields.remove("data").map(RawValue::get).filter(|data| *data != "null");
+    let pattern = json_text::string(message.get());
+    Ok(service::message(pattern.as_deref().unwrap_or(message.get()), data)?)
 }
 
 /// Keeps a handler from waiting for the next agent while this one is waiting for the handler.

@@ -15,6 +15,7 @@ pub mod copy;
 pub mod import;
 pub mod keyring;
 pub mod offers;
+pub mod routes;
 pub mod shared;
 mod size;
 pub mod request;

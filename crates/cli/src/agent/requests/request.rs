@@ -13,7 +13,7 @@ use crate::agent::requests::copy::SharedCopy;
 use crate::agent::requests::import::Import;
 use crate::agent::requests::joining::WhenJoined;
 use crate::agent::requests::keyring;
-use crate::agent::requests::{answer, offers, shared, size, streams, withheld};
+use crate::agent::requests::{answer, offers, routes, shared, size, streams, withheld};
 use crate::agent::state::key_file::Change;
 use crate::agent::state::{own_keys, resume};
 use crate::lines::Line;
@@ -45,7 +45,10 @@ pub enum Request {
     Join(answer::Join),
     WaitJoined(answer::WaitJoined),
     Services(WhenJoined<answer::Services>),
-    Retire(answer::Retire),
+    Route(WhenJoined<routes::Route>),
+    Retire(routes::Retire),
+    DrainMember(routes::DrainMember),
+    UndrainMember(routes::UndrainMember),
     Stats,
     Health,
     Metrics,
@@ -129,7 +132,7 @@ struct Unparsed<'a> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct NoFields {}
+pub struct NoFields {}
 
 impl Request {
     fn parse(kind: Kind, fields: Fields<'_>) -> Result<Request, ReplyError> {
@@ -156,6 +159,11 @@ impl Request {
             Kind::Join => Request::Join(fields_of(name, fields)?),
             Kind::WaitJoined => Request::WaitJoined(fields_of(name, fields)?),
             Kind::Retire => Request::Retire(fields_of(name, fields)?),
+            Kind::Route => {
+                Request::Route(WhenJoined::parse_with(name, fields, routes::Route::parse)?)
+            }
+            Kind::DrainMember => Request::DrainMember(fields_of(name, fields)?),
+            Kind::UndrainMember => Request::UndrainMember(fields_of(name, fields)?),
             Kind::Private => Request::Private(fields_of(name, fields)?),
             Kind::Services => Request::Services(WhenJoined::parse(name, fields)?),
             Kind::Stats => fields_of(name, fields).map(|NoFields {}| Request::Stats)?,

@@ -228,7 +228,9 @@ impl Ledger {
     fn compact(&mut self, node: &Node) {
         let mut unclaimed = Vec::new();
         for (key, record) in std::mem::take(&mut self.records) {
-            if ttl_of(node, &key) != Some(Duration::ZERO) {
+            // A drain keeps an announced key out of the map.
+            let is_announced = record.kind == Kind::Announced && record.held.is_some();
+            if is_announced || ttl_of(node, &key) != Some(Duration::ZERO) {
                 self.records.insert(key, Record { used: self.latest, ..record });
             } else if record.kind != Kind::Final && record.stamp <= self.started {
                 unclaimed.push((key, record));

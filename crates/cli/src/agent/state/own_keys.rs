@@ -8,19 +8,24 @@
 //!
 //! After a restart, a key stays unset for a few seconds until its latest writer is back. Otherwise
 //! the cluster would briefly see the configured value, or an earlier announcement.
+//!
+//! Announcements under [`SERVICE_PREFIX`] stay out of the map while the agent is drained, and until
+//! its join shows whether it is.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
+use grapevine_cluster::support::MAX_KEY_BYTES;
 use grapevine_cluster::{Error, Node, SetOptions, Value};
 use grapevine_embed::value_for;
+use grapevine_service::Drained;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::agent::state::ledger::{Kind, Ledger, Verdict};
 use crate::agent::state::quota::{Client, Quota, Share};
-use crate::protocol::{FailedKey, Reply, ReplyError};
+use crate::protocol::{FailedKey, Reply, ReplyError, SERVICE_PREFIX};
 
 /// An estimate of the memory that an announcement takes besides its key and value.
 const OVERHEAD_BYTES: usize = 256;
@@ -32,7 +37,17 @@ pub struct OwnKeys {
     announcements: BTreeMap<String, Vec<Announcement>>,
     ledger: Ledger,
     awaited: Awaited,
+    duty: Duty,
     is_closed: bool,
+}
+
+/// Whether the agent's host should get requests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Duty {
+    /// The agent is joining.
+    Unknown,
+    InService,
+    Drained,
 }
 
 /// The writes that the previous agent's clients have yet to restore.
@@ -98,7 +113,36 @@ struct Restored {
 
 impl OwnKeys {
     pub fn new(node: Node, ledger: Ledger, awaited: Awaited) -> OwnKeys {
-        OwnKeys { node, announcements: BTreeMap::new(), ledger, awaited, is_closed: false }
+        let announcements = BTreeMap::new();
+        OwnKeys { node, announcements, ledger, awaited, duty: Duty::Unknown, is_closed: false }
+    }
+
+    /// Withdraws or restores the announced services, if the agent's drain has begun or ended.
+    pub fn review_drain(&mut self) {
+        if self.duty != Duty::Unknown || self.node.health().is_ready() {
+            self.decide_duty();
+        }
+    }
+
+    /// Like [`OwnKeys::review_drain`], but doesn't wait for the join any longer.
+    pub fn decide_duty(&mut self) {
+        let drain = Drained::of(&self.node, &self.node.name());
+        let duty = if drain.is_some() { Duty::Drained } else { Duty::InService };
+        let before = std::mem::replace(&mut self.duty, duty);
+        if duty == before || self.is_closed {
+            return;
+        }
+        if let Some(drain) = drain {
+            log::info!("this member is drained ({:?})", drain.note.unwrap_or_default());
+        } else if before == Duty::Drained {
+            log::info!("this member is no longer drained");
+        }
+        for key in self.announcements.keys().filter(|key| key.starts_with(SERVICE_PREFIX)) {
+            if duty == Duty::Drained || !self.awaited.stamps.contains_key(key) {
+                // This fails only if the node has stopped, which removes its keys as well.
+                let _ = self.fall_back(key);
+            }
+        }
     }
 
     pub fn is_announced(&self, key: &str) -> bool {
@@ -149,7 +193,8 @@ impl OwnKeys {
     ) -> Result<Reply, ReplyError> {
         self.ensure_open()?;
         let memory = memory.take(client, announcement_bytes(key, &value))?;
-        let version = self.node.set(key, value.clone())?;
+        self.review_drain();
+        let version = self.publish(key, &value)?;
         let stamp = self.record(Some(client), &[(key, Kind::Announced)]);
         self.insert(key, Announcement { client, value, stamp, _memory: memory });
         Ok(Reply::Written { version: Some(version), stamp: Some(stamp) })
@@ -182,10 +227,11 @@ impl OwnKeys {
     pub fn stop_waiting(&mut self) {
         let mut configured = std::mem::take(&mut self.awaited.configured);
         for key in std::mem::take(&mut self.awaited.stamps).into_keys() {
-            let announced = self.latest_announcement(&key).map(|latest| latest.value.clone());
-            if let Some(value) = announced.or(configured.remove(&key))
-                && let Err(error) = self.node.set(&key, value)
-            {
+            let written = match self.latest_announcement(&key) {
+                Some(latest) => Some(self.publish(&key, &latest.value)),
+                None => configured.remove(&key).map(|value| self.node.set(&key, value)),
+            };
+            if let Some(Err(error)) = written {
                 log::warn!("cannot set `{key}`: {error}");
             }
             self.release(&key);
@@ -201,6 +247,7 @@ impl OwnKeys {
         Restore { entries }: Restore,
     ) -> Result<Reply, ReplyError> {
         self.ensure_open()?;
+        self.review_drain();
         let mut writes: BTreeMap<u64, Vec<&Restored>> = BTreeMap::new();
         let mut failed = Vec::new();
         let mut dropped = Vec::new();
@@ -279,12 +326,24 @@ impl OwnKeys {
     fn fall_back(&self, key: &str) -> Result<Option<u64>, Error> {
         let node = &self.node;
         let Some(latest) = self.latest_announcement(key) else { return node.delete(key) };
-        node.set(key, latest.value.clone()).map(Some).or_else(|error| {
+        self.publish(key, &latest.value).map(Some).or_else(|error| {
             node.ensure_running()?;
             // It's better to have no value than to keep the address of a process that has exited.
-            log::warn!("deleting `{key}`, because its earlier value can't be restored: {error}");
+            log::warn!("deleting `{key}`, because its announced value can't be restored: {error}");
             node.delete(key)
         })
+    }
+
+    /// Sets an announced key, unless it has to stay out of the map. Returns the map's version.
+    fn publish(&self, key: &str, value: &Value) -> Result<u64, Error> {
+        let node = &self.node;
+        // The node refuses a key that is too long, which its client should learn at once.
+        let is_service = key.starts_with(SERVICE_PREFIX) && key.len() <= MAX_KEY_BYTES;
+        if self.duty == Duty::InService || !is_service {
+            return node.set(key, value.clone());
+        }
+        node.delete(key)?;
+        Ok(node.member(node.addr()).map_or(0, |own| own.version))
     }
 
     fn ensure_open(&self) -> Result<(), Error> {
@@ -305,7 +364,7 @@ impl OwnKeys {
                 let mut others = self.announcements.get(key).into_iter().flatten();
                 let is_latest = others.all(|other| other.stamp <= *stamp);
                 if is_latest && !self.awaited.has_later_write(key, *stamp) {
-                    self.node.set(key, value.clone())?;
+                    self.publish(key, &value)?;
                 }
                 self.insert(key, Announcement { client, value, stamp: *stamp, _memory: memory });
             }

@@ -1,0 +1,91 @@
+//! Requests with which an operator explains and changes where calls go.
+
+use std::time::Duration;
+
+use grapevine_cluster::{Error, Name};
+use grapevine_service::{CallMessage, Drained, Pattern, Service};
+use serde::Deserialize;
+
+use crate::agent::requests::calls::take_message;
+use crate::agent::requests::joining::{Query, check_deadline, time_until, wait_time};
+use crate::agent::requests::request::NoFields;
+use crate::agent::requests::waits::Outcome;
+use crate::agent::running::Agent;
+use crate::protocol::{Fields, Reply, ReplyError, fields_of};
+
+pub struct Route(CallMessage);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Retire {
+    pattern: Pattern,
+    timeout_ms: Option<u64>,
+    deadline_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DrainMember {
+    peer: Name,
+    note: Option<String>,
+    ttl_ms: Option<u64>,
+    timeout_ms: Option<u64>,
+    deadline_ms: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UndrainMember {
+    peer: Name,
+    timeout_ms: Option<u64>,
+    deadline_ms: Option<u64>,
+}
+
+impl Route {
+    pub fn parse(name: &str, mut fields: Fields<'_>) -> Result<Route, ReplyError> {
+        let message = take_message(name, &mut fields)?;
+        fields_of(name, fields).map(|NoFields {}| Route(message))
+    }
+}
+
+impl Query for Route {
+    fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
+        Ok(Reply::Route(Box::new(agent.service.call(self.0).explain()?)))
+    }
+}
+
+pub fn retire(Retire { pattern, timeout_ms, deadline_ms }: Retire) -> Outcome {
+    write_in_time(timeout_ms, deadline_ms, move |service| {
+        service.retire(pattern).map(|()| Reply::Retired { known: true })
+    })
+}
+
+pub fn drain(DrainMember { peer, note, ttl_ms, timeout_ms, deadline_ms }: DrainMember) -> Outcome {
+    let drain = Drained { note, ttl: ttl_ms.map(Duration::from_millis) };
+    write_in_time(timeout_ms, deadline_ms, move |service| {
+        service.drain_member(peer, drain).map(|name| Reply::Named { name })
+    })
+}
+
+pub fn undrain(UndrainMember { peer, timeout_ms, deadline_ms }: UndrainMember) -> Outcome {
+    write_in_time(timeout_ms, deadline_ms, move |service| {
+        service.undrain_member(peer).map(|name| Reply::Named { name })
+    })
+}
+
+/// Makes a write after the join, unless its client has given up by then.
+fn write_in_time(
+    timeout_ms: Option<u64>,
+    deadline_ms: Option<u64>,
+    write: impl FnOnce(&Service) -> Result<Reply, Error> + Send + 'static,
+) -> Outcome {
+    Outcome::wait(move |agent, client| {
+        let patience = client.time_left(wait_time(timeout_ms)).min(time_until(deadline_ms));
+        let joined = client.wait_for_join(agent, patience).map_err(ReplyError::from);
+        joined.and_then(|()| check_deadline(deadline_ms)).map_err(ReplyError::unwritten)?;
+        if client.is_gone() {
+            return Err(ReplyError::new("timed_out", "the request was canceled").unwritten());
+        }
+        Ok(write(&agent.service)?)
+    })
+}

@@ -1,0 +1,143 @@
+//! The `drain` and `undrain` commands.
+
+use std::collections::BTreeSet;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use grapevine_embed::whole_milliseconds;
+
+use super::services::{deadline_field, write_route};
+use super::shared_write::{signed, user_name};
+use super::{nothing, print};
+use crate::args::ClientArgs;
+use crate::client::{Client, Field, refused_or_too_old};
+use crate::failure::Failure;
+use crate::json_text::{self, Object};
+use crate::logging::note;
+use crate::plain::printable;
+use crate::protocol::SERVICE_PREFIX;
+
+/// How long the member has to withdraw its keys before they are reported as remaining.
+const WITHDRAWAL_TIME: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(20);
+
+/// Takes a member out of service, and reports what still depends on it.
+pub fn drain(
+    member: &str,
+    text: Option<&str>,
+    ttl: Option<Duration>,
+    args: &ClientArgs,
+) -> Result<(), Failure> {
+    let text = text.filter(|text| !text.is_empty());
+    let signature = signed(&user_name(), text).map_err(|error| Failure::Failed(error.message))?;
+    let mut client = Client::connect(args.agent.control.as_deref())?;
+    let before = service_keys(&mut client)?;
+    let fields = [
+        ("peer", member.into()),
+        ("note", signature.into()),
+        ("ttl_ms", ttl.map(whole_milliseconds).into()),
+        deadline_field(),
+    ];
+    let mut reply = write_route(&mut client, "drain_member", &fields)?;
+    let Some(name) = reply.text("name") else {
+        return print(args, reply, refused_or_too_old, nothing);
+    };
+    let remains = Remains::find(&mut client, &name, &before).map_err(|failure| {
+        let problem = failure.text().unwrap_or_default();
+        Failure::Failed(format!("{name} is drained, but what depends on it is unknown: {problem}"))
+    })?;
+    reply.insert("sole_patterns", Field::of(&remains.sole_patterns).0);
+    reply.insert("remaining_keys", Field::of(&remains.remaining_keys).0);
+    reply.insert("sole_keys", Field::of(&remains.sole_keys).0);
+    print(args, reply, refused_or_too_old, |_| remains.lines(&name))?;
+    for key in &remains.sole_keys {
+        note(&printable(&format!("no other host in service has the key `{key}`")));
+    }
+    Ok(())
+}
+
+pub fn undrain(member: &str, args: &ClientArgs) -> Result<(), Failure> {
+    let mut client = Client::connect(args.agent.control.as_deref())?;
+    let fields = [("peer", member.into()), deadline_field()];
+    print(args, write_route(&mut client, "undrain_member", &fields)?, refused_or_too_old, |reply| {
+        vec![printable(&format!("{} is not drained", reply.text("name").unwrap_or_default()))]
+    })
+}
+
+/// What still depends on a drained member.
+struct Remains {
+    /// Its patterns that no member in service offers.
+    sole_patterns: BTreeSet<String>,
+    /// Its keys under [`SERVICE_PREFIX`] that it hasn't withdrawn.
+    remaining_keys: BTreeSet<String>,
+    /// Its keys under that prefix, withdrawn or not, that no member in service has.
+    sole_keys: BTreeSet<String>,
+}
+
+/// A member's name, and one of its keys or patterns.
+type Held = (String, String);
+
+impl Remains {
+    fn find(client: &mut Client, name: &str, before: &[Held]) -> Result<Remains, Failure> {
+        let of_member = |all: &[Held]| -> BTreeSet<String> {
+            all.iter().filter(|(member, _)| member == name).map(|(_, it)| it.clone()).collect()
+        };
+        let deadline = Instant::now() + WITHDRAWAL_TIME;
+        let mut keys = service_keys(client)?;
+        while !of_member(&keys).is_empty() && Instant::now() < deadline {
+            thread::sleep(POLL);
+            keys = service_keys(client)?;
+        }
+        let members = client.request("members", &[])?;
+        let drained = members.objects("members").filter(|member| member.has("drained"));
+        let drained = BTreeSet::from_iter(drained.filter_map(|member| member.text("name")));
+        let without_others = |mut own: BTreeSet<String>, all: &[Held]| {
+            for (_, it) in
+                all.iter().filter(|(member, _)| member != name && !drained.contains(member))
+            {
+                own.remove(it);
+            }
+            own
+        };
+        let patterns = patterns(client)?;
+        let remaining_keys = of_member(&keys);
+        Ok(Remains {
+            sole_patterns: without_others(of_member(&patterns), &patterns),
+            sole_keys: without_others(&of_member(before) | &remaining_keys, &keys),
+            remaining_keys,
+        })
+    }
+
+    fn lines(&self, name: &str) -> Vec<String> {
+        let mut lines = vec![format!("{name} is drained")];
+        let lists = [
+            (
+                "It still gets calls for these patterns, which no member in service offers:",
+                &self.sole_patterns,
+            ),
+            (
+                "It still has these keys, because a drain only withdraws keys announced through an agent:",
+                &self.remaining_keys,
+            ),
+        ];
+        for (title, items) in lists.into_iter().filter(|(_, items)| !items.is_empty()) {
+            lines.push(title.to_owned());
+            lines.extend(items.iter().map(|item| format!("  {item}")));
+        }
+        lines.iter().map(|line| printable(line)).collect()
+    }
+}
+
+fn service_keys(client: &mut Client) -> Result<Vec<Held>, Failure> {
+    let reply = client.request("find", &[("prefix", SERVICE_PREFIX.into())])?;
+    Ok(reply.objects("found").filter_map(|it| it.text("name").zip(it.text("key"))).collect())
+}
+
+fn patterns(client: &mut Client) -> Result<Vec<Held>, Failure> {
+    let offers = |service: Object| {
+        let name = service.text("name").unwrap_or_default();
+        let patterns = service.items("patterns").filter_map(json_text::string);
+        Vec::from_iter(patterns.map(|pattern| (name.clone(), pattern)))
+    };
+    Ok(client.request("services", &[])?.objects("services").flat_map(offers).collect())
+}
