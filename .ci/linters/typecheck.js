@@ -16,6 +16,11 @@ const OPTIONS = {
   lib: ['lib.es2023.d.ts', 'lib.esnext.disposable.d.ts', 'lib.dom.d.ts'],
   types: ['node'],
   typeRoots: [join(__dirname, 'node_modules/@types')],
+  // The examples import these by name, as an application would.
+  paths: {
+    'grapevine-cluster': [join(__dirname, '../../bindings/node/index.d.ts')],
+    '@opentelemetry/*': [join(__dirname, '../../examples/tracing/node_modules/@opentelemetry/*')],
+  },
 }
 
 /**
