@@ -22,6 +22,8 @@ pub use crate::seed_lookup::SeedLookup;
 pub use crate::text::{NotText, decode_lossy, decode_text};
 // Keeping secrets out of errors and logs.
 pub use crate::redact::{hide_keys, hide_value, is_key};
+// Keeping users' text from acting on a terminal.
+pub use crate::printable::{acts, printable};
 // Distrusting other users of the host.
 #[cfg(unix)]
 pub use crate::runtime::ownership::find_planted;

@@ -155,6 +155,35 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot record {{ $value }} pattern(s) that hide its actions"
           description: "If it restarts while they have no provider, their calls may run a less specific action. Its log names them, and says why."
+      - alert: GrapevineActionAbsent
+        # The counter of an unrecorded pattern begins with its first failure, which `increase` alone
+        # would miss.
+        expr: >
+          count by (job, pattern) (grapevine_service_pattern_absent and (
+          increase(grapevine_service_pattern_absent_calls_total[5m]) > 0
+          or (grapevine_service_pattern_absent_calls_total > 0
+          unless grapevine_service_pattern_absent_calls_total offset 5m)))
+        # One scrape that meets a restart can stand for a minute.
+        for: 75s
+        labels: {severity: critical}
+        annotations:
+          summary: "Calls for {{ $labels.pattern }} are failing, because it has no provider"
+          description: "`grapevine services` says who offered it last. Start a provider, or if it is gone for good, run `grapevine retire`."
+      - alert: GrapevineActionFails
+        # The share of errors is that of the latest scrape, so that a burst ends early. Only if that
+        # had no calls is it that of two minutes.
+        expr: >
+          (sum by (job, pattern) (irate(grapevine_service_pattern_call_errors_total[2m]))
+          / (sum by (job, pattern) (irate(grapevine_service_pattern_call_duration_seconds_count[2m])) > 0)
+          or sum by (job, pattern) (rate(grapevine_service_pattern_call_errors_total[2m]))
+          / sum by (job, pattern) (rate(grapevine_service_pattern_call_duration_seconds_count[2m]))) > 0.5
+          and sum by (job, pattern) (increase(grapevine_service_pattern_call_errors_total[2m])) > 2.5
+          unless on (job, pattern) grapevine_service_pattern_absent
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Most calls for {{ $labels.pattern }} are failing"
+          description: "`grapevine route` lists its providers. Check their logs, and the errors that the callers get."
       - alert: GrapevineCallsFail
         expr: rate(grapevine_service_call_errors_total[5m]) / rate(grapevine_service_calls_total[5m]) > 0.05
         for: 5m

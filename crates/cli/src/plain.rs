@@ -4,6 +4,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::Value;
 
+use grapevine_cluster::support::acts;
+pub use grapevine_cluster::support::printable;
+
 use crate::json_text::Object;
 
 /// Formats an event of the line protocol as one line.
@@ -77,19 +80,6 @@ pub fn time(unix_ms: u64) -> String {
     humantime::format_rfc3339_seconds(time).to_string()
 }
 
-/// Escapes terminal control characters.
-pub fn printable(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        if acts(c) {
-            shown.extend(c.escape_default());
-        } else {
-            shown.push(c);
-        }
-    }
-    shown
-}
-
 /// Escapes terminal control characters in JSON, keeping it valid and on one line. Outside strings,
 /// they can only be whitespace.
 pub fn printable_json(json: String) -> String {
@@ -112,15 +102,6 @@ fn escape_in_json(json: String, [first, second, third]: [u8; 3]) -> String {
         }
     }
     if copied == 0 { json } else { shown + &json[copied..] }
-}
-
-/// Whether a character is a control character, ends a line, or changes the direction of text.
-fn acts(c: char) -> bool {
-    c.is_control()
-        || matches!(
-            c,
-            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
-        )
 }
 
 /// Formats a duration in at most two units.

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use grapevine_cluster::support::{Text, label};
+use grapevine_cluster::support::{Text, label, printable};
 
 use crate::handle::Service;
 use crate::stats::{Latency, PatternStats};
@@ -76,7 +76,8 @@ struct Totals {
 }
 
 fn by_pattern(text: &mut Text, patterns: &[PatternStats]) {
-    let labeled = Vec::from_iter(patterns.iter().map(|it| (label("pattern", &it.pattern), it)));
+    let label_of = |it: &PatternStats| label("pattern", printable(&it.pattern.to_string()));
+    let labeled = Vec::from_iter(patterns.iter().map(|it| (label_of(it), it)));
     totals(text, "call", "calls made by this service", &labeled, |it| Totals {
         count: it.calls,
         errors: it.call_errors,

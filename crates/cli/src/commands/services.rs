@@ -27,7 +27,8 @@ pub fn list(args: &ClientArgs) -> Result<(), Failure> {
     let mut reply = client.exchange("services", &[])?;
     if reply.has("ok") {
         let stats = client.request("stats", &[])?.get("stats");
-        if let Some(patterns) = stats["service"].get("patterns") {
+        let patterns = &stats["service"]["patterns"];
+        if patterns.get(0).is_some() {
             reply.insert("patterns", patterns.to_string());
         }
     }

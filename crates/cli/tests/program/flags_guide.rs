@@ -121,21 +121,6 @@ fn reports_show_failed_members_and_failed_reloads() {
     shows("good", "failed", &version);
 }
 
-#[test]
-fn shared_key_drains_a_host() {
-    let [announce, drain, restore] = scripts("Drain a host");
-    let operator = Agent::start(&[]);
-    let web = Agent::join(&operator, &[]);
-    install(&web, "healthy", "true");
-    let _announcer = start(&web, &format!("exec {announce}"));
-    let is_listed = || !operator.run(&["find", "service/web/"]).done().is_empty();
-    until("it is announced", is_listed);
-    start(&operator, drain).end().done();
-    until("it is drained", || !is_listed());
-    start(&operator, restore).end().done();
-    until("it is back", is_listed);
-}
-
 fn skip_without_tools() -> bool {
     skip_without(&["jq", "-V"]) || skip_without(&["python3", "-V"])
 }

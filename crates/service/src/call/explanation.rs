@@ -14,10 +14,12 @@ use crate::pattern::matcher::{Difference, difference};
 #[derive(Debug, Serialize)]
 pub struct Explanation {
     /// `None` if no pattern matches.
+    #[serde(skip_serializing_if = "Option::is_none")]
     chosen: Option<Choice>,
     /// The other patterns that match, the most specific first.
     others: Vec<Other>,
     /// What would be chosen if the chosen pattern lost its providers.
+    #[serde(skip_serializing_if = "Option::is_none")]
     without: Option<Choice>,
 }
 

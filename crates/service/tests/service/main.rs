@@ -24,6 +24,7 @@ mod calling;
 mod choosing;
 mod context;
 mod discovery;
+mod draining;
 mod ending;
 #[cfg(target_os = "linux")]
 mod event_loops;
@@ -37,6 +38,7 @@ mod keyed_attacks;
 #[cfg(target_os = "linux")]
 mod large_calls;
 mod limits;
+mod measuring;
 mod misdelivery;
 mod moving;
 mod nested_failures;

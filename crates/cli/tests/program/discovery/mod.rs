@@ -1,6 +1,7 @@
 //! Discovery without code: `announce`, `watch --exec`, and the recipes that combine them.
 
 mod announcing;
+mod draining;
 mod exec;
 mod random;
 mod recipes;

@@ -5,6 +5,7 @@ mod calls;
 mod commands;
 mod ends;
 mod events;
+mod explaining;
 mod greedy;
 mod listed;
 mod logged;

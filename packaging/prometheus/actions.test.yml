@@ -1,0 +1,73 @@
+# promtool test rules packaging/prometheus/actions.test.yml
+#
+# Each outage begins a second after the scrape at 5m, and lasts five minutes.
+rule_files: [alerts.yml]
+evaluation_interval: 15s
+tests:
+  - name: a recorded pattern with 1 % of the traffic is absent
+    interval: 15s
+    input_series:
+      - {series: 'grapevine_service_pattern_call_duration_seconds_count{job="shop", instance="a", pattern="cmd:busy"}', values: "0+1500x60"}
+      - {series: 'grapevine_service_pattern_call_errors_total{job="shop", instance="a", pattern="cmd:busy"}', values: "0x60"}
+      - {series: 'grapevine_service_pattern_call_duration_seconds_count{job="shop", instance="a", pattern="cmd:pdf"}', values: "0+15x60"}
+      - {series: 'grapevine_service_pattern_call_errors_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x20 15+15x19 300x19"}
+      - {series: 'grapevine_service_pattern_absent{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x21 1x19 stale"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x21 15+15x19 300x19"}
+    alert_rule_test:
+      - eval_time: 6m45s
+        alertname: GrapevineActionAbsent
+        exp_alerts:
+          - exp_labels: {severity: critical, job: shop, pattern: "cmd:pdf"}
+            exp_annotations:
+              summary: "Calls for cmd:pdf are failing, because it has no provider"
+              description: "`grapevine services` says who offered it last. Start a provider, or if it is gone for good, run `grapevine retire`."
+      - {eval_time: 8m, alertname: GrapevineActionFails}
+      - {eval_time: 10m30s, alertname: GrapevineActionAbsent}
+      - {eval_time: 11m30s, alertname: GrapevineActionFails}
+  - name: an unrecorded pattern that is rarely called is absent
+    interval: 15s
+    input_series:
+      - {series: 'grapevine_service_pattern_absent{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x21 1x19 stale"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x21 1x39"}
+    promql_expr_test:
+      - expr: "count by (alertname, pattern) (ALERTS{alertstate='firing'})"
+        eval_time: 6m45s
+        exp_samples: [{labels: '{alertname="GrapevineActionAbsent", pattern="cmd:pdf"}', value: 1}]
+  - name: every call to a pattern that has providers fails
+    interval: 15s
+    input_series:
+      - {series: 'grapevine_service_pattern_call_duration_seconds_count{job="shop", instance="a", pattern="cmd:pdf"}', values: "0+15x60"}
+      - {series: 'grapevine_service_pattern_call_errors_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x20 15+15x19 300x19"}
+    alert_rule_test:
+      - eval_time: 6m45s
+        alertname: GrapevineActionFails
+        exp_alerts:
+          - exp_labels: {severity: critical, job: shop, pattern: "cmd:pdf"}
+            exp_annotations:
+              summary: "Most calls for cmd:pdf are failing"
+              description: "`grapevine route` lists its providers. Check their logs, and the errors that the callers get."
+      - {eval_time: 10m30s, alertname: GrapevineActionFails}
+  - name: a rollout with a gap of 20 s, a canary that stops beside a fallback, and a pattern that nobody calls
+    interval: 15s
+    input_series:
+      - {series: 'grapevine_service_pattern_call_duration_seconds_count{job="shop", instance="a", pattern="cmd:pdf"}', values: "0+15x60"}
+      - {series: 'grapevine_service_pattern_call_errors_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x20 10 20x38"}
+      - {series: 'grapevine_service_pattern_absent{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x21 1 1 stale"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x21 10 20x38"}
+      - {series: 'grapevine_service_pattern_call_duration_seconds_count{job="shop", instance="a", pattern="canary:true,cmd:pdf"}', values: "0+15x20 300x39"}
+      - {series: 'grapevine_service_pattern_call_errors_total{job="shop", instance="a", pattern="canary:true,cmd:pdf"}', values: "0+1x20 20x39"}
+      - {series: 'grapevine_service_pattern_absent{job="shop", instance="a", pattern="cmd:old"}', values: "_x21 1x39"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:old"}', values: "_x21 0x39"}
+    promql_expr_test:
+      - &nothing_fires
+        {expr: "count_over_time(ALERTS{alertstate='firing'}[15m])", eval_time: 15m, exp_samples: []}
+  - name: the same rollout at one scrape a minute, which meets the gap
+    interval: 1m
+    input_series:
+      - {series: 'grapevine_service_pattern_call_duration_seconds_count{job="shop", instance="a", pattern="cmd:pdf"}', values: "0+60x15"}
+      - {series: 'grapevine_service_pattern_call_errors_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x5 10 20x8"}
+      - {series: 'grapevine_service_pattern_absent{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x6 1 stale"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x6 10 20x8"}
+      - {series: 'grapevine_service_pattern_call_duration_seconds_count{job="shop", instance="a", pattern="canary:true,cmd:pdf"}', values: "0+60x5 300x9"}
+      - {series: 'grapevine_service_pattern_call_errors_total{job="shop", instance="a", pattern="canary:true,cmd:pdf"}', values: "0+4x5 20x9"}
+    promql_expr_test: [*nothing_fires]
