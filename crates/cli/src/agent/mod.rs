@@ -201,7 +201,7 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
             recv(restore_timer) -> _ => agent.own_keys.lock().stop_waiting(),
             recv(join_timer) -> _ => agent.own_keys.lock().decide_duty(),
             recv(ready.readable()) -> _ => {
-                ready.skip_waiting();
+                ready.try_iter().for_each(drop);
                 agent.own_keys.lock().review_drain();
             }
             recv(routes.readable()) -> _ => {
