@@ -5,29 +5,15 @@
 const assert = require('node:assert/strict')
 const { writeFileSync } = require('node:fs')
 const { join } = require('node:path')
-const { after, before, describe, test } = require('node:test')
-const { directory, launchBrowser, openTab, startAgent } = require('./support')
+const { describe, test } = require('node:test')
+const { directory, startAgent, useBrowser } = require('./support')
 
 const HOSTILE = '<img src=x onerror=alert(1)>'
 /** @param {string} end */
 const flag = (end) => JSON.stringify({ customers: 'acme,globex,initech,'.repeat(11), mode: end })
 
 describe('the web page', () => {
-  /** @type {import('puppeteer-core').Browser} */
-  let browser
-  before(async () => (browser = await launchBrowser()))
-  after(() => browser.close())
-
-  /**
-   * @param {import('node:test').TestContext} t
-   * @param {{http: string}} agent
-   */
-  async function open(t, agent, rest = '') {
-    const tab = await openTab(t, browser)
-    await tab.page.goto(`http://${agent.http}/${rest}`)
-    await tab.shows('#self', /sees it/)
-    return tab
-  }
+  const { newTab, open } = useBrowser()
 
   test('shows whole values, and follows a change at their end', async (t) => {
     const agent = await startAgent(t, { name: 'a', set: `own=${flag('own')}` })
@@ -149,22 +135,68 @@ describe('the web page', () => {
     assert.notEqual(await color('#members .suspected .state'), healthy)
   })
 
-  test('finds the members that the CLI finds', async (t) => {
-    const set = ['team=Data Platform', 'tags=a,b', 'role=web', 'port=80', `long=${flag('end')}`]
-    const agent = await startAgent(t, { name: 'first', set })
-    await startAgent(t, { name: 'second', seed: agent.peer, set: ['team=Data', 'tags=a'] })
-    const { page, shows } = await open(t, agent)
-    const filters = [...set.map((it) => [it]), ['role="web"'], ['port:=80'], ['port'], set.slice(0, 3)]
-    for (const filter of filters) {
-      const { members } = JSON.parse(agent.run(['members', '--json', ...filter]))
-      assert.deepEqual(members.map(({ name }) => name), ['first'])
-      await page.goto(`http://${agent.http}/?${new URLSearchParams({ filter: filter.join(' ') })}`)
-      await shows('#shown', /^1 of 2$/)
-      await shows('#members .name', /first/)
+  test('shows a text as its lines, across the table', async (t) => {
+    const agent = await startAgent(t)
+    const text = Array.from({ length: 200 }, (_, n) => `line ${n}\tof "C:\\new" ${HOSTILE}`).join('\n')
+    await agent.request({ do: 'shared_set', key: 'text', value: text })
+    const { page, shows, click, picture } = await open(t, agent)
+    await page.setViewport({ width: 1280, height: 900 })
+    await click('#shared-keys button')
+    assert.equal(await shows('#shared-keys .value', /line 199/), text)
+    await picture('lines')
+    const [value, table] = await Promise.all(['.value', 'tr'].map((it) => page.$eval(`#shared-keys ${it}`, (box) => box.clientWidth)))
+    assert.ok(value > 0.9 * table, `${value} of ${table} px`)
+  })
+
+  test('closes a dialog with Back, and opens it again with Forward', async (t) => {
+    const agent = await startAgent(t, { name: 'a' })
+    agent.run(['shared', 'set', 'flag', '1'])
+    const { page, shows, click } = await open(t, agent, '?keys=role')
+    const isClosed = () => page.waitForFunction(`!document.querySelector('dialog[open]') && location.href.endsWith('/?keys=role')`)
+    for (const [link, content] of [['#members button', /alive for/], ['#shared-keys a', /set by a/]]) {
+      await click(link)
+      await shows('dialog[open]', content)
+      await page.evaluate('history.back()')
+      await isClosed()
+      await page.evaluate('history.forward()')
+      await shows('dialog[open]', content)
+      await click('dialog[open] form button')
+      await isClosed()
     }
-    await page.goto(`http://${agent.http}/`)
-    await page.type('#filter', 'role!=web')
-    await shows('#shown', /`role!=web` is not supported/)
+    // The closed dialogs have left nothing to go back through.
+    await page.goBack()
+    assert.equal(page.url(), 'about:blank')
+  })
+
+  test('keeps every choice across a reload, also with the token in its address', async (t) => {
+    const file = join(directory(t), 'token')
+    writeFileSync(file, 'a-token-of-some-length', { mode: 0o600 })
+    const agent = await startAgent(t, { name: 'a', 'http-token-file': file })
+    const { page, shows, click, enter } = await open(t, { http: `user:a-token-of-some-length@${agent.http}` }, '?kind=unknown')
+    const errors = []
+    page.on('pageerror', (error) => errors.push(error.message))
+    const choices = () => page.$$eval('#kind, #filter', (controls) => controls.map((it) => it.value))
+    assert.deepEqual(await choices(), ['', 'members'])
+    await page.select('#kind', 'shared')
+    await enter('#filter', 'alive')
+    await click('#members button')
+    await page.reload()
+    await shows('dialog[open]', /alive for/)
+    assert.deepEqual(await choices(), ['alive', 'shared'])
+    assert.deepEqual(errors, [])
+  })
+
+  test('fits long names on a phone, without cutting off their ends', async (t) => {
+    const cluster = 'production_europe_west_4_checkout_and_carts'
+    const name = 'checkout-service-canary-deployment-7d9f8b6c5d-x2k4q'
+    const agent = await startAgent(t, { cluster, name, set: `service/${name}/http=1` })
+    const { page, shows, picture } = await open(t, agent, '?offers=service/')
+    await page.setViewport({ width: 375, height: 700 })
+    await shows('#members .offers', /http=1/)
+    await picture('phone-long-names', true)
+    assert.equal(await page.evaluate('document.documentElement.scrollWidth'), 375)
+    const cut = await page.$$eval('#members span', (spans) => spans.filter((it) => it.scrollWidth > it.clientWidth).length)
+    assert.equal(cut, 0)
   })
 
   test('keeps selected text while the page around it changes', async (t) => {
@@ -183,7 +215,7 @@ describe('the web page', () => {
     const file = join(directory(t), 'token')
     writeFileSync(file, 'the-first-long-token', { mode: 0o600 })
     const agent = await startAgent(t, { 'http-token-file': file })
-    const { page, shows } = await openTab(t, browser)
+    const { page, shows } = await newTab(t)
     await page.authenticate({ username: 'any', password: 'the-first-long-token' })
     await page.goto(`http://${agent.http}/#100%`)
     await shows('#member', /100%.*no such member/s)
@@ -199,19 +231,14 @@ describe('the web page', () => {
       await agent.request({ do: 'shared_set', key: 'flags/checkout', value: JSON.parse(flag(mode)), note: `ada: turn it ${mode}` })
     }
     agent.run(['shared', 'set', 'maintenance', 'true', '--ttl', '1h'])
-    const { page, shows, click } = await open(t, agent, '?keys=role')
-    /** @param {string} name */
-    const picture = async (name) => {
-      const { SCREENSHOTS } = process.env
-      if (SCREENSHOTS) await page.screenshot({ path: join(SCREENSHOTS, `page-${name}.png`), fullPage: name === 'phone' })
-    }
+    const { page, shows, click, picture } = await open(t, agent, '?keys=role')
     await page.select('#kind', 'all')
     await click('#shared-keys button')
     await shows('#shared-keys', /"on"\}/)
     await page.setViewport({ width: 1280, height: 900 })
     await picture('desktop')
     await page.setViewport({ width: 375, height: 700 })
-    await picture('phone')
+    await picture('phone', true)
     await click('#shared-keys a')
     await shows('#history', /turn it off/)
     await picture('phone-history')

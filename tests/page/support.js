@@ -8,6 +8,7 @@ const { connect } = require('node:net')
 const { tmpdir } = require('node:os')
 const { join } = require('node:path')
 const { createInterface } = require('node:readline')
+const { after, before } = require('node:test')
 const puppeteer = require('puppeteer-core')
 
 const GRAPEVINE = process.env.GRAPEVINE ?? 'grapevine'
@@ -95,7 +96,43 @@ async function openTab(t, browser) {
   }
   /** @param {string} selector */
   const click = async (selector) => (await page.waitForSelector(selector)).click()
-  return { page, shows, click }
+  /**
+   * Replaces the text of a field, as pasting does.
+   * @param {string} selector
+   * @param {string} text
+   */
+  const enter = async (selector, text) => {
+    await page.$eval(selector, (field) => field.select())
+    await page.focus(selector)
+    await page.keyboard.sendCharacter(text)
+  }
+  /** @param {string} name */
+  const picture = async (name, fullPage = false) => {
+    const { SCREENSHOTS } = process.env
+    if (SCREENSHOTS) await page.screenshot({ path: join(SCREENSHOTS, `page-${name}.png`), fullPage })
+  }
+  return { page, shows, click, enter, picture }
 }
 
-module.exports = { directory, launchBrowser, openTab, startAgent }
+/** Runs a browser for the tests of a suite, and returns functions that open tabs in it. */
+function useBrowser() {
+  /** @type {import('puppeteer-core').Browser} */
+  let browser
+  before(async () => (browser = await launchBrowser()))
+  after(() => browser.close())
+  /** @param {TestContext} t */
+  const newTab = (t) => openTab(t, browser)
+  /**
+   * @param {TestContext} t
+   * @param {{http: string}} agent
+   */
+  async function open(t, agent, rest = '') {
+    const tab = await newTab(t)
+    await tab.page.goto(`http://${agent.http}/${rest}`)
+    await tab.shows('#self', /sees it/)
+    return tab
+  }
+  return { newTab, open }
+}
+
+module.exports = { directory, startAgent, useBrowser }

@@ -1,4 +1,4 @@
-//! The web page's member filter: words, followed by entries as `grapevine members` takes them.
+//! The web page's member filter: words, and entries as `grapevine members` takes them.
 
 use std::collections::BTreeSet;
 
@@ -7,97 +7,150 @@ use grapevine_embed::Filter;
 
 use crate::args::FilterArgs;
 use crate::commands::filter::{split, to_json};
+use crate::http::filter_terms::terms;
+use crate::http::values::{start_of, without_quotes};
 
 const MAX_BYTES: usize = 2_048;
+/// How many of a key's values a hint suggests.
+const SUGGESTED: usize = 5;
 
-/// Returns the members that match a filter, and the keys that it mentions.
-pub(super) fn apply(node: &Node, text: &str) -> Result<(BTreeSet<PeerAddr>, Vec<String>), String> {
+/// What a filter has found.
+#[derive(Default)]
+pub(super) struct Found {
+    pub(super) peers: BTreeSet<PeerAddr>,
+    /// The keys that the filter mentions.
+    pub(super) keys: Vec<String>,
+    /// Why no member matches.
+    pub(super) hint: Option<String>,
+}
+
+/// Applies a filter to `members`, or says why it is invalid.
+pub(super) fn apply(node: &Node, members: &[Member], text: &str) -> Result<Found, String> {
     if text.len() > MAX_BYTES {
         return Err(format!("the filter is too long (the limit is {MAX_BYTES} bytes)"));
     }
-    let (entries, words): (Vec<&str>, Vec<&str>) =
-        terms(text).into_iter().partition(|term| term.contains(['=', '!', '<', '>']));
-    let args = FilterArgs { entries: entries.into_iter().map(Into::into).collect(), zone: None };
-    let json = to_json(&args, &[]).map_err(|it| it.text().unwrap_or_default().to_owned())?;
-    let filter: Filter = serde_json::from_value(json).map_err(|error| error.to_string())?;
-    let mut members = filter.members(node);
-    members.retain(|member| words.iter().all(|word| has_word(node, member, word)));
-    let keys = filter.with_text.into_keys().chain(words.into_iter().map(Into::into));
-    Ok((members.iter().map(|member| member.peer).collect(), keys.collect()))
-}
+    let all = Members { node, members };
+    let terms = terms(text, |key| all.values_of(key));
+    // Entries that are valid by themselves can still contradict each other.
+    parse(terms.iter().filter(|term| is_entry(term)).cloned().collect())?;
 
-/// Whether the word is part of the member's description, or one of its keys.
-fn has_word(node: &Node, member: &Member, word: &str) -> bool {
-    let Member { name, peer, zone, state, software, .. } = member;
-    let zone = zone.as_deref().unwrap_or_default();
-    let text = format!("{name} {peer} {zone} {state} {software}").to_lowercase();
-    text.contains(&word.to_lowercase()) || node.value(*peer, word).is_some()
-}
-
-/// Splits a filter into what would be the CLI's arguments.
-fn terms(text: &str) -> Vec<&str> {
-    let mut terms = Vec::new();
-    let mut rest = text.trim_end();
-    loop {
-        rest = rest.trim_start_matches(is_separator);
-        if rest.is_empty() {
-            return terms;
+    let peers = members.iter().map(|member| member.peer).collect();
+    let mut found = Found { peers, ..Found::default() };
+    for term in &terms {
+        let (key, value) = key_and_value(term);
+        let matching = match &value {
+            Some(value) => all.with_entry(term, key, value)?,
+            None => all.with_word(term),
+        };
+        if matching.is_empty() && found.hint.is_none() {
+            found.hint = Some(all.explain(term));
         }
-        let (term, after) = quoted(rest).unwrap_or_else(|| rest.split_at(term_length(rest)));
-        terms.push(term);
-        rest = after;
+        found.peers.retain(|peer| matching.contains(peer));
+        found.keys.push(key.to_owned());
+    }
+    if found.peers.is_empty() && found.hint.is_none() {
+        found.hint =
+            Some("Each part of the filter matches a member, but none matches them all.".into());
+    }
+    Ok(found)
+}
+
+struct Members<'a> {
+    node: &'a Node,
+    members: &'a [Member],
+}
+
+impl Members<'_> {
+    /// Selects what the CLI selects, and the members that have a property instead of the key.
+    fn with_entry(
+        &self,
+        entry: &str,
+        key: &str,
+        value: &str,
+    ) -> Result<BTreeSet<PeerAddr>, String> {
+        let by_key = parse(vec![entry.to_owned()])?.members(self.node);
+        let by_property = self.members.iter().filter(|member| {
+            property(member, key).is_some_and(|own| own == value.trim_matches('"'))
+                && self.node.value(member.peer, key).is_none()
+        });
+        Ok(by_key.iter().chain(by_property).map(|member| member.peer).collect())
+    }
+
+    /// Selects the members that have the word in a property, or as one of their keys.
+    fn with_word(&self, word: &str) -> BTreeSet<PeerAddr> {
+        let lowercase = word.to_lowercase();
+        let has_word = |member: &&Member| {
+            let Member { name, peer, zone, state, software, .. } = member;
+            let zone = zone.as_deref().unwrap_or_default();
+            let text = format!("{name} {peer} {zone} {state} {software}").to_lowercase();
+            text.contains(&lowercase) || self.node.value(*peer, word).is_some()
+        };
+        self.members.iter().filter(has_word).map(|member| member.peer).collect()
+    }
+
+    fn values_of(&self, key: &str) -> BTreeSet<String> {
+        let value_of = |member: &Member| match self.node.value(member.peer, key) {
+            Some(value) => Some(without_quotes(&value)),
+            None => property(member, key),
+        };
+        self.members.iter().filter_map(value_of).collect()
+    }
+
+    /// Says why no member matches a term.
+    fn explain(&self, term: &str) -> String {
+        let (key, value) = key_and_value(term);
+        if value.is_none() {
+            return explain_word(term);
+        }
+        let values = self.values_of(key);
+        if values.is_empty() {
+            return format!("No member has the key `{key}`.");
+        }
+        let first = values.iter().take(SUGGESTED).map(|value| format!("`{}`", start_of(value)));
+        let first = Vec::from_iter(first).join(", ");
+        let more = match values.len().saturating_sub(SUGGESTED) {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        format!("No member has `{term}`. The values of `{key}` are {first}{more}.")
     }
 }
 
-fn quoted(text: &str) -> Option<(&str, &str)> {
-    ['\'', '"'].into_iter().find_map(|quote| text.strip_prefix(quote)?.split_once(quote))
-}
-
-/// A word ends at a separator. A value can contain separators, so it lasts until the next entry.
-fn term_length(text: &str) -> usize {
-    let word = first_word(text);
-    let Some((key, _)) = word.split_once('=') else { return word.len() };
-    let value = &text[key.len() + 1..];
-    let mut json = serde_json::Deserializer::from_str(value).into_iter::<serde::de::IgnoredAny>();
-    let json_length = json.next().and_then(Result::ok).map_or(0, |_| json.byte_offset());
-    // The CLI refuses what looks like several entries, but takes anything after a quote or bracket.
-    let is_delimited = json_length > 0 && value.starts_with(['"', '[', '{']);
-    let starts_entry = |after: &str| {
-        let after = after.trim_start_matches(is_separator);
-        quoted(after).map_or(first_word(after), |(term, _)| term).contains('=')
+fn explain_word(word: &str) -> String {
+    if word.starts_with("--") {
+        return format!("`{word}` is an option of the CLI. Write `zone=eu-1` or `state=alive`.");
+    }
+    let advice = if word.contains(':') {
+        " Write KEY=VALUE for a value, or use Offering for an action."
+    } else {
+        ""
     };
-    let has_quoted_entry = text.contains(" '") || text.contains(" \"");
-    if !is_delimited && !has_quoted_entry && split(text).is_ok() {
-        return text.len();
-    }
-    let mut ends = text.match_indices(is_separator).map(|(index, _)| index);
-    let shortest = key.len() + 1 + json_length;
-    ends.find(|&end| end >= shortest && starts_entry(&text[end..])).unwrap_or(text.len())
+    format!("No member has `{word}` in its name, address, zone or version, or as a key.{advice}")
 }
 
-fn first_word(text: &str) -> &str {
-    text.split(is_separator).next().unwrap_or_default()
+fn is_entry(term: &str) -> bool {
+    term.contains(['=', '!', '<', '>'])
 }
 
-fn is_separator(character: char) -> bool {
-    character.is_whitespace() || character == ','
+/// Splits an entry as the CLI does. A word is a key without a value.
+fn key_and_value(term: &str) -> (&str, Option<String>) {
+    split(term).unwrap_or((term, None))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn parse(entries: Vec<String>) -> Result<Filter, String> {
+    let args = FilterArgs { entries, zone: None };
+    let json = to_json(&args, &[]).map_err(|it| it.text().unwrap_or_default().to_owned())?;
+    serde_json::from_value(json).map_err(|error| error.to_string())
+}
 
-    #[test]
-    fn value_lasts_until_the_next_entry() {
-        for expected in [
-            &["web", "team=Data Platform", "tags=a,b"][..],
-            &["role=\"web\"", "a={\"b\": \"c d=e\"}", "f=1"],
-            &["dsn=host=db port=5432"],
-            &["é=ü ö", "x=1"],
-            &["="],
-        ] {
-            assert_eq!(terms(&expected.join(" ")), expected);
-        }
-        assert_eq!(terms("a=1,b=2 'my key=x y' "), ["a=1", "b=2", "my key=x y"]);
+/// Returns what a member's card shows under this name.
+fn property(member: &Member, name: &str) -> Option<String> {
+    match name {
+        "name" => Some(member.name.to_string()),
+        "peer" | "address" => Some(member.peer.to_string()),
+        "zone" => member.zone.clone(),
+        "state" => Some(member.state.to_string()),
+        "version" => Some(member.software.to_string()),
+        _ => None,
     }
 }

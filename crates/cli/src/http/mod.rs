@@ -6,11 +6,15 @@
 
 mod access;
 mod filter;
+mod filter_terms;
 mod history;
+mod offers;
 mod pages;
+mod pattern_search;
 mod recorded;
 mod server;
 mod shared_events;
+mod shared_list;
 mod values;
 
 pub use access::read_token;

@@ -1,14 +1,10 @@
 //! The response for each path.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-use grapevine_cluster::{
-    Entry, Health, Member, MemberFilter, Name, PeerAddr, SharedEntry, SharedKeys, Value,
-};
-use grapevine_embed::unix_milliseconds;
+use grapevine_cluster::{Entry, Health, Member, MemberFilter, Name, PeerAddr, SharedKeys, Value};
 use grapevine_service::{Pattern, Service};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -16,7 +12,9 @@ use serde_json::value::RawValue;
 
 use crate::http::filter;
 use crate::http::history::{Counts, History};
+use crate::http::offers::{self, Offers};
 use crate::http::recorded::Recorded;
+use crate::http::shared_list::SharedList;
 use crate::http::values::{listed, without_quotes};
 use crate::plain::printable_json;
 use crate::protocol::MemberLine;
@@ -28,10 +26,6 @@ const FRESH: Duration = Duration::from_secs(1);
 const ENTRIES: usize = 1_000;
 /// The same limit for the keys shown in the member list.
 const LISTED_KEYS: usize = 8;
-/// The maximum number of matching keys and actions that the list shows for each member.
-const LISTED_OFFERS: usize = 3;
-/// The maximum number of shared keys in a response.
-const SHARED_ENTRIES: usize = 200;
 const SCRIPTS: [(&str, &str); 8] = [
     ("/page.js", include_str!("page/page.js")),
     ("/agent.mjs", include_str!("page/agent.mjs")),
@@ -116,6 +110,9 @@ struct State<'a> {
     members: &'a RawValue,
     #[serde(skip_serializing_if = "Option::is_none")]
     filter_error: Option<&'a RawValue>,
+    /// Why the filter or the search for offers has found nobody.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    filter_hint: Option<&'a RawValue>,
     counts: Counts,
     events: Vec<Recorded>,
     /// The number of the last event.
@@ -130,22 +127,6 @@ struct ListedMember {
     offers: Option<Offers>,
     /// Whether the member matches the filter.
     matches: bool,
-}
-
-/// The keys and actions of a member that match a search.
-#[derive(Default, Serialize)]
-struct Offers {
-    first: Vec<Value>,
-    count: usize,
-}
-
-/// The shared keys with a prefix.
-#[derive(Serialize)]
-struct SharedList {
-    first: Vec<SharedEntry>,
-    count: usize,
-    /// The agent's clock, to which the page compares the entries' times.
-    now_ms: u64,
 }
 
 #[derive(Serialize)]
@@ -216,20 +197,23 @@ impl Pages {
         }
     }
 
-    /// Returns a JSON array of the member list, and what is wrong with the filter, if anything.
+    /// Returns a JSON array of the member list, the filter's error, and its hint.
     fn members(&self, filter: &str, keys: &str, search: &str) -> Arc<str> {
         let node = self.service.node();
         self.members.get(&format!("{filter:?} {keys:?} {search:?}"), || {
             let members = node.members(MemberFilter::all());
-            let found = filter::apply(node, filter);
+            let found = filter::apply(node, &members, filter);
             let error = found.as_ref().err().cloned();
-            let (matching, filtered_keys) = found.unwrap_or_default();
-            let mut offers = self.offers(search);
+            let found = found.unwrap_or_default();
+            let mut offers = offers::find(&self.service, search);
+            let is_unoffered = !search.is_empty() && offers.is_empty();
+            let hint =
+                found.hint.or_else(|| is_unoffered.then(|| offers::explain(&self.service, search)));
             let keys = keys.split(',').filter(|key| !key.is_empty()).map(Into::into);
-            let keys: Vec<String> = keys.chain(filtered_keys).take(LISTED_KEYS).collect();
+            let keys: Vec<String> = keys.chain(found.keys).take(LISTED_KEYS).collect();
             let line = |info: Member| {
                 let offers = offers.remove(&info.peer);
-                let matches = matching.contains(&info.peer);
+                let matches = found.peers.contains(&info.peer);
                 let mut line = MemberLine::new(node, info, &keys);
                 for value in line.values.values_mut() {
                     *value = listed(&without_quotes(value));
@@ -237,13 +221,13 @@ impl Pages {
                 ListedMember { line, offers, matches }
             };
             let lines: Vec<ListedMember> = members.into_iter().map(line).collect();
-            serde_json::to_string(&(lines, error)).unwrap_or_default()
+            serde_json::to_string(&(lines, error, hint)).unwrap_or_default()
         })
     }
 
     fn state(&self, members: &str, kind: &str, after: u64) -> Response {
         let node = self.service.node();
-        let (members, filter_error) = match serde_json::from_str(members) {
+        let (members, filter_error, filter_hint) = match serde_json::from_str(members) {
             Ok(parts) => parts,
             Err(error) => return Response::error("500 Internal Server Error", &error.to_string()),
         };
@@ -258,40 +242,16 @@ impl Pages {
             health: node.health(),
             members,
             filter_error,
+            filter_hint,
             counts,
             events,
             last,
         })
     }
 
-    /// Finds the live members with keys that start with `search`, or with actions whose patterns
-    /// contain all of its pairs.
-    fn offers(&self, search: &str) -> BTreeMap<PeerAddr, Offers> {
-        let mut found: BTreeMap<PeerAddr, Offers> = BTreeMap::new();
-        if search.is_empty() {
-            return found;
-        }
-        for entry in self.service.node().find(search) {
-            let text = || format!("{}={}", entry.key, without_quotes(&entry.value));
-            found.entry(entry.peer).or_default().add(text);
-        }
-        for service in self.service.services() {
-            let Some(peer) = service.peer else { continue };
-            for pattern in service.patterns.iter().filter(|pattern| has_pairs(pattern, search)) {
-                found.entry(peer).or_default().add(|| pattern.to_string());
-            }
-        }
-        found
-    }
-
     fn shared_keys(&self, prefix: &str) -> Response {
         let text = self.shared_keys.get(prefix, || {
-            let (mut first, count) = self.shared.list_first(prefix, SHARED_ENTRIES);
-            for entry in &mut first {
-                entry.value = listed(&entry.value.to_string());
-            }
-            let now_ms = unix_milliseconds(SystemTime::now());
-            let list = SharedList { first, count, now_ms };
+            let list = SharedList::new(&self.shared, prefix);
             printable_json(serde_json::to_string(&list).unwrap_or_default())
         });
         Response::new(JSON, text.to_string())
@@ -339,22 +299,6 @@ impl Pages {
         let actions = services.flat_map(|service| service.patterns).collect();
         Response::json(&MemberDetails { info, entries: entries.collect(), actions })
     }
-}
-
-impl Offers {
-    fn add(&mut self, text: impl FnOnce() -> String) {
-        self.count += 1;
-        if self.first.len() < LISTED_OFFERS {
-            self.first.push(listed(&text()));
-        }
-    }
-}
-
-/// Whether a pattern contains every pair in a search like `role:api,cmd:add`, in any order.
-fn has_pairs(pattern: &Pattern, search: &str) -> bool {
-    let pattern = format!(",{pattern},");
-    let mut pairs = search.split(',').map(str::trim);
-    pairs.all(|pair| pair.is_empty() || pattern.contains(&format!(",{pair},")))
 }
 
 /// Returns a whole value as a string, because JavaScript would round the numbers in it.

@@ -25,7 +25,7 @@ import { valueCell } from './values.mjs';
  * @property {Record<string, string>} [values]
  * @property {{first: string[], count: number}} [offers]
  *
- * @typedef {{cluster: string, health: string, members: Member[], filter_error?: string}} State
+ * @typedef {{cluster: string, health: string, members: Member[], filter_error?: string, filter_hint?: string}} State
  * @typedef {{key: string, value: string, version: number, ttl_ms?: number}} Entry
  */
 
@@ -63,14 +63,16 @@ export function drawHead({ cluster, health, members }) {
  * @param {string} wantedState
  * @param {string} search the key prefix or action by which members are listed
  */
-export function drawMembers({ members, filter_error: error }, wantedState, search) {
-  const shown = members.filter(member => member.matches && (!search || member.offers) && ['', member.state].includes(wantedState));
+export function drawMembers({ members, filter_error: error, filter_hint: hint }, wantedState, search) {
+  const found = members.filter(member => member.matches && (!search || member.offers));
+  const shown = found.filter(member => ['', member.state].includes(wantedState));
   shown.sort((a, b) => ORDER.indexOf(a.state) - ORDER.indexOf(b.state) || a.name.localeCompare(b.name, 'en', { numeric: true }));
   draw($('shown'), error ?? (shown.length < members.length && `${shown.length} of ${members.length}`));
   $('shown').className = error ? 'bad' : 'dim';
+  draw($('members-hint'), !shown.length && !error && (hint ?? whyNone(found.length, wantedState)));
   const list = $('members');
   list.classList.toggle('many', shown.length > MANY);
-  // Cards are as wide as the longest name or address, so that none is truncated or wrapped.
+  // Cards are as wide as the longest name or address, so that these only wrap on a narrow screen.
   const longest = shown.reduce((most, member) => Math.max(most, member.name.length + 15, member.peer.length + 5), 24);
   list.style.setProperty('--width', `${longest}ch`);
   const [[usualVersion]] = [...count(members.map(member => member.software))].sort((a, b) => b[1] - a[1]);
@@ -121,6 +123,16 @@ export function clearMember(peer, info) {
   draw($('member-title'), peer);
   draw($('member-info'), info);
   for (const id of ['member-path', 'member-actions', 'member-keys']) draw($(id));
+}
+
+/**
+ * Explains an empty list, given that Filter and Offering each match some member.
+ * @param {number} found how many members match both
+ * @param {string} wantedState
+ */
+function whyNone(found, wantedState) {
+  if (!found) return 'Some members match Filter, and others match Offering, but none matches both.';
+  return `State hides ${counted(found, 'member')}, because none of them is in the state “${wantedState}”.`;
 }
 
 /** @param {string[]} names */

@@ -8,7 +8,8 @@ import { clearMember, drawHead, drawMembers, loadMember } from './members.mjs';
 import { loadHistory, loadShared } from './shared.mjs';
 import { toggleValue } from './values.mjs';
 
-const CONTROLS = ['filter', 'offers', 'state', 'keys', 'shared'];
+const CONTROLS = ['filter', 'offers', 'state', 'keys', 'shared', 'kind'];
+const DEFAULTS = { kind: 'members' };
 
 let openMember = '';
 let openHistory = '';
@@ -47,19 +48,45 @@ async function run() {
   }
 }
 
-function viewChanged() {
+// The URL is relative, because the history refuses one that lacks the page's `user:TOKEN@`.
+function viewUrl() {
   const chosen = [...CONTROLS.map(id => [id, $(id).value]), ['history', openHistory]];
-  const url = new URL(location.href);
-  url.search = new URLSearchParams(chosen.filter(([, value]) => value));
-  url.hash = openMember.replaceAll('%', '%25');
-  history.replaceState(null, '', url);
+  const query = String(new URLSearchParams(chosen.filter(([id, value]) => value && value !== DEFAULTS[id])));
+  return location.pathname + (query && `?${query}`) + (openMember && `#${openMember.replaceAll('%', '%25')}`);
+}
+
+function viewChanged() {
+  history.replaceState(history.state, '', viewUrl());
   update();
 }
 
+function readUrl() {
+  const query = new URLSearchParams(location.search);
+  for (const id of CONTROLS) {
+    $(id).value = query.get(id) ?? '';
+    // A list has no value if the URL names none of its options.
+    $(id).value ||= DEFAULTS[id] ?? '';
+  }
+  showMember(memberInUrl());
+  showHistory(query.get('history') ?? '');
+}
+
+// A dialog has its own entry in the browser's history, so that Back closes it.
+function dialogOpened() {
+  history.pushState({ isDialog: true }, '', viewUrl());
+  update();
+}
+
+function dialogClosed() {
+  if (history.state?.isDialog) history.back();
+  else viewChanged();
+}
+
+// An empty name closes the dialog.
 function showMember(peer) {
   openMember = peer;
   clearMember(peer, 'Loading…');
-  $('member').showModal();
+  setOpen($('member'), peer);
 }
 
 function showHistory(key) {
@@ -67,7 +94,12 @@ function showHistory(key) {
   draw($('history-title'), `History of ${key}`);
   draw($('history-info'), 'Loading…');
   draw($('history-changes'));
-  $('history').showModal();
+  setOpen($('history'), key);
+}
+
+function setOpen(dialog, subject) {
+  if (!subject) dialog.close();
+  else if (!dialog.open) dialog.showModal();
 }
 
 function memberInUrl() {
@@ -79,19 +111,21 @@ function memberInUrl() {
   }
 }
 
-const query = new URLSearchParams(location.search);
-for (const id of CONTROLS) {
-  $(id).value = query.get(id) || '';
-  $(id).addEventListener('input', viewChanged);
-}
-$('kind').addEventListener('change', update);
+for (const id of CONTROLS) $(id).addEventListener('input', viewChanged);
+// These events also follow Back, which has already changed the URL.
 $('member').addEventListener('close', () => {
+  if (!openMember || $('member').open) return;
   openMember = '';
-  viewChanged();
+  dialogClosed();
 });
 $('history').addEventListener('close', () => {
+  if (!openHistory || $('history').open) return;
   openHistory = '';
-  viewChanged();
+  dialogClosed();
+});
+window.addEventListener('popstate', () => {
+  readUrl();
+  update();
 });
 document.addEventListener('click', event => {
   const target = event.target.closest('[data-member], [data-history], [data-expand]');
@@ -100,14 +134,17 @@ document.addEventListener('click', event => {
   const { member, history: key, expand } = target.dataset;
   if (member) showMember(member);
   if (key) showHistory(key);
-  if (expand) toggleValue(expand);
-  viewChanged();
+  if (expand) {
+    toggleValue(expand);
+    update();
+  } else {
+    dialogOpened();
+  }
 });
 document.addEventListener('visibilitychange', () => {
   drawWarning();
   if (!document.hidden) update();
 });
-if (location.hash) showMember(memberInUrl());
-if (query.get('history')) showHistory(query.get('history'));
+readUrl();
 setInterval(drawWarning, 500);
 run();

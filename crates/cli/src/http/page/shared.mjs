@@ -8,6 +8,7 @@ import { valueCell } from './values.mjs';
 /**
  * @typedef {{writer: string, written_ms: number, version: string, note?: string}} Write
  * @typedef {Write & {key: string, value: string, ttl_ms?: number}} Entry
+ * @typedef {{prefix: string, first: Entry[], count: number, was_key: boolean, similar?: string, now_ms: number}} List
  * @typedef {Write & {change: string, value?: string, has_ttl: boolean, lost: boolean}} Change
  */
 
@@ -24,19 +25,22 @@ export function historyLink(key, text = key) {
 
 /**
  * Fetches the keys with a prefix, and returns a function that draws them.
- * @param {string} prefix
+ * @param {string} typed the prefix, perhaps with spaces around it
  * @returns {Promise<(isJoining: boolean) => void>}
  */
-export async function loadShared(prefix) {
-  /** @type {{first: Entry[], count: number, now_ms: number}} */
-  const { first, count, now_ms: now } = await get('shared', { prefix });
+export async function loadShared(typed) {
+  /** @type {List} */
+  const list = await get('shared', { prefix: typed });
+  const { prefix, first, count, was_key: wasKey, now_ms: now } = list;
   /** @type {HTMLElement[]} */
   const rows = [];
   for (const entry of first) rows.push(await sharedRow(entry, now));
   return isJoining => {
     const none = isJoining ? 'none yet' : 'none';
     const number = count > first.length ? `the first ${first.length} of ${count}` : '';
-    draw($('shared-count'), count ? number : none, !count && prefix && ' · ', !count && prefix && historyLink(prefix, 'history of this key'));
+    const status = count ? number : none;
+    draw($('shared-count'), status, status && wasKey && ' · ', wasKey && historyLink(prefix, 'history of this key'));
+    draw($('shared-hint'), ...count || !prefix || wasKey ? [] : whyNone(list));
     $('shared-table').hidden = !count;
     draw($('shared-keys'), ...rows);
   };
@@ -66,6 +70,13 @@ export async function loadHistory(key) {
     draw($('history-info'), info);
     draw($('history-changes'), ...rows);
   };
+}
+
+/** @param {List} list */
+function whyNone({ prefix, similar }) {
+  const reason = `No shared key starts with \`${prefix}\`, and this agent has no history of that key.`;
+  if (similar === undefined) return [reason];
+  return [`${reason} Did you mean `, element('a', { href: `?${new URLSearchParams({ shared: similar })}` }, similar), '?'];
 }
 
 /**

@@ -4,6 +4,8 @@ import { get, Refusal } from './agent.mjs';
 import { element } from './dom.mjs';
 
 const SHORT_VALUE = 40;
+/** @type {Record<string, string>} */
+const ESCAPES = { '\\r\\n': '\n', '\\n': '\n', '\\t': '\t', '\\"': '"', '\\\\': '\\' };
 
 /**
  * The expanded values by their requests, and what has been fetched for each.
@@ -37,7 +39,19 @@ export async function valueCell(start, version, path, query) {
   }
   const isLong = start.length > SHORT_VALUE;
   const attributes = { class: 'link', 'data-expand': id, 'aria-expanded': String(Boolean(whole)) };
-  return element('td', {},
-    element('div', { class: 'value' }, isLong && !whole ? `${[...start].slice(0, SHORT_VALUE).join('').replace(/…$/, '')}…` : text),
+  const shortened = isLong ? `${[...start].slice(0, SHORT_VALUE).join('').replace(/…$/, '')}…` : start;
+  return element('td', isLong && whole ? { class: 'whole' } : {},
+    element('div', { class: 'value' }, isLong && whole ? asLines(text) : shortened),
     isLong && element('button', attributes, whole ? 'Show less' : 'Show all'));
+}
+
+/**
+ * Turns a string of several lines into those lines. Other values stay JSON, and other control
+ * characters stay escaped, so that they are visible.
+ * @param {string} json
+ */
+function asLines(json) {
+  if (!json.startsWith('"') || !json.endsWith('"')) return json;
+  const text = json.slice(1, -1).replace(/\\r\\n|\\./g, escape => ESCAPES[escape] ?? escape);
+  return text.includes('\n') ? text : json;
 }
