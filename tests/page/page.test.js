@@ -156,9 +156,9 @@ describe('the web page', () => {
     for (const [link, content] of [['#members button', /alive for/], ['#shared-keys a', /set by a/]]) {
       await click(link)
       await shows('dialog[open]', content)
-      await page.evaluate('history.back()')
+      await page.goBack()
       await isClosed()
-      await page.evaluate('history.forward()')
+      await page.goForward()
       await shows('dialog[open]', content)
       await click('dialog[open] form button')
       await isClosed()

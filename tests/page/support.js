@@ -67,8 +67,30 @@ async function startAgent(t, options = {}) {
     socket.destroy()
     if (!JSON.parse(line).ok) throw new Error(line)
   }
+  /**
+   * Offers actions that answer every call in the same way.
+   * @param {string[]} patterns
+   * @param {{delay?: number, error?: object, fallback?: boolean}} how `delay` is in milliseconds
+   */
+  const serve = async (patterns, { delay = 0, error, fallback } = {}) => {
+    const socket = connect(control)
+    /** @param {object} fields */
+    const send = (fields) => socket.write(`${JSON.stringify(fields)}\n`)
+    for (const pattern of patterns) send({ do: 'serve', id: pattern, pattern, fallback })
+    await new Promise((resolve, reject) => {
+      const unconfirmed = new Set(patterns)
+      // Once the actions are offered, an error only means that the test has killed the agent.
+      createInterface(socket).on('error', reject).on('line', (line) => {
+        const { event, call, id, error: refusal } = JSON.parse(line)
+        if (event === 'call') setTimeout(send, delay, { do: 'reply', call, error })
+        if (refusal) reject(new Error(line))
+        if (unconfirmed.delete(id) && !unconfirmed.size) resolve(undefined)
+      })
+      socket.on('error', reject)
+    })
+  }
   run(['wait-joined'])
-  return { peer: started.peer, http: started.http, child, kill, run, request }
+  return { peer: started.peer, http: started.http, child, kill, run, request, serve }
 }
 
 /**

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use grapevine_cluster::{Member, Node, PeerAddr};
 use grapevine_embed::Filter;
+use grapevine_service::Drained;
 
 use crate::args::FilterArgs;
 use crate::commands::filter::{split, to_json};
@@ -76,14 +77,15 @@ impl Members<'_> {
         Ok(by_key.iter().chain(by_property).map(|member| member.peer).collect())
     }
 
-    /// Selects the members that have the word in a property, or as one of their keys.
+    /// Selects the members that have the word in a property or as a key. `drained` is a word too.
     fn with_word(&self, word: &str) -> BTreeSet<PeerAddr> {
         let lowercase = word.to_lowercase();
         let has_word = |member: &&Member| {
             let Member { name, peer, zone, state, software, .. } = member;
             let zone = zone.as_deref().unwrap_or_default();
             let text = format!("{name} {peer} {zone} {state} {software}").to_lowercase();
-            text.contains(&lowercase) || self.node.value(*peer, word).is_some()
+            let is_drained = lowercase == "drained" && Drained::of(self.node, name).is_some();
+            text.contains(&lowercase) || is_drained || self.node.value(*peer, word).is_some()
         };
         self.members.iter().filter(has_word).map(|member| member.peer).collect()
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use crossbeam_channel::never;
 use grapevine_cluster::{Event, EventFilter, EventKind, PeerAddr};
 use grapevine_embed::whole_milliseconds;
-use grapevine_service::{Service, ServiceEvent};
+use grapevine_service::{Pattern, Service, ServiceEvent};
 use parking_lot::Mutex;
 use serde::Serialize;
 
@@ -35,6 +35,8 @@ pub(super) struct History {
     shared_with_ttl: SharedEvents,
     /// The generations of the live peers.
     alive: BTreeMap<PeerAddr, u64>,
+    /// What each member offered before it stopped offering anything, until it is forgotten.
+    withdrawn: BTreeMap<PeerAddr, Vec<Pattern>>,
     /// The number of the event `Ready`. Earlier members and keys were only news to this node.
     ready: Option<u64>,
 }
@@ -96,6 +98,11 @@ impl History {
         self.last
     }
 
+    /// Returns the last actions of a member that no longer offers any, if this agent saw them.
+    pub(super) fn withdrawn_by(&self, peer: PeerAddr) -> Vec<Pattern> {
+        self.withdrawn.get(&peer).cloned().unwrap_or_default()
+    }
+
     /// Counts the member events of the last hour, or of as much of it as is known.
     pub(super) fn counts(&self) -> Counts {
         let period = self.members.complete_since.elapsed().min(PERIOD);
@@ -121,11 +128,13 @@ impl History {
             shared: SharedEvents::default(),
             shared_with_ttl: SharedEvents::default(),
             alive: BTreeMap::new(),
+            withdrawn: BTreeMap::new(),
             ready: None,
         }
     }
 
     fn add(&mut self, event: &EventLine, text: String) {
+        self.track_withdrawals(event);
         let mut recorded = Recorded::new(event.name(), event.peer_name(), text);
         match event {
             EventLine::Node(Event::PeerAlive { peer, generation, .. }) => {
@@ -152,6 +161,21 @@ impl History {
             _ => {}
         }
         self.push(recorded);
+    }
+
+    fn track_withdrawals(&mut self, event: &EventLine) {
+        match event {
+            EventLine::Service(ServiceEvent::Withdrawn(info)) => {
+                if let Some(peer) = info.peer {
+                    self.withdrawn.insert(peer, info.patterns.clone());
+                }
+            }
+            EventLine::Node(Event::PeerAlive { peer, .. } | Event::PeerForgotten { peer, .. }) => {
+                self.withdrawn.remove(peer);
+            }
+            EventLine::Missed { .. } => self.withdrawn.clear(),
+            _ => {}
+        }
     }
 
     fn add_shared(&mut self, change: SharedChange) {

@@ -1,10 +1,11 @@
 //! Serves metrics, health and the web page over HTTP. docs/operations/MONITORING.md lists the
 //! paths.
 //!
-//! Everything is read-only. Metrics and the most recently requested member list are cached for a
-//! second, so that clients share the work.
+//! Everything is read-only. Metrics and the most recently requested lists are cached for a second,
+//! so that clients share the work.
 
 mod access;
+mod actions;
 mod filter;
 mod filter_terms;
 mod history;
@@ -15,6 +16,7 @@ mod recorded;
 mod server;
 mod shared_events;
 mod shared_list;
+mod traffic;
 mod values;
 
 pub use access::read_token;

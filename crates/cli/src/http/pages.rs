@@ -4,17 +4,21 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine_cluster::{Entry, Health, Member, MemberFilter, Name, PeerAddr, SharedKeys, Value};
+use grapevine_cluster::{
+    Entry, Health, Member, MemberFilter, MemberState, Name, PeerAddr, SharedKeys, Value,
+};
 use grapevine_service::{Pattern, Service};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
+use crate::http::actions::ActionList;
 use crate::http::filter;
 use crate::http::history::{Counts, History};
 use crate::http::offers::{self, Offers};
 use crate::http::recorded::Recorded;
 use crate::http::shared_list::SharedList;
+use crate::http::traffic::Samples;
 use crate::http::values::{listed, without_quotes};
 use crate::plain::printable_json;
 use crate::protocol::MemberLine;
@@ -22,12 +26,13 @@ use crate::protocol::MemberLine;
 const JSON: &str = "application/json";
 /// How long metrics and lists are cached, since they are expensive to compute in a large cluster.
 const FRESH: Duration = Duration::from_secs(1);
-/// The maximum number of entries shown for a member.
+/// The maximum number of entries, and of actions, shown for a member.
 const ENTRIES: usize = 1_000;
 /// The same limit for the keys shown in the member list.
 const LISTED_KEYS: usize = 8;
-const SCRIPTS: [(&str, &str); 8] = [
+const SCRIPTS: [(&str, &str); 9] = [
     ("/page.js", include_str!("page/page.js")),
+    ("/actions.mjs", include_str!("page/actions.mjs")),
     ("/agent.mjs", include_str!("page/agent.mjs")),
     ("/dom.mjs", include_str!("page/dom.mjs")),
     ("/events.mjs", include_str!("page/events.mjs")),
@@ -97,7 +102,9 @@ pub(super) struct Pages {
     service: Service,
     shared: SharedKeys,
     history: Arc<Mutex<History>>,
+    samples: Arc<Samples>,
     metrics: Cached,
+    actions: Cached,
     members: Cached,
     shared_keys: Cached,
 }
@@ -132,9 +139,11 @@ struct ListedMember {
 #[derive(Serialize)]
 struct MemberDetails {
     #[serde(flatten)]
-    info: Member,
+    line: MemberLine,
     entries: Vec<Entry>,
+    /// The first of its actions. If it isn't alive, these are the last ones that it offered.
     actions: Vec<Pattern>,
+    action_count: usize,
 }
 
 impl Pages {
@@ -144,7 +153,9 @@ impl Pages {
             service: service.clone(),
             shared: service.node().shared(),
             history,
+            samples: Samples::record(service)?,
             metrics: Cached::default(),
+            actions: Cached::default(),
             members: Cached::default(),
             shared_keys: Cached::default(),
         })
@@ -185,6 +196,7 @@ impl Pages {
                     self.members(&parameter("filter"), &parameter("keys"), &parameter("offers"));
                 self.state(&members, &parameter("kind"), after)
             }
+            "/actions" => self.actions(&parameter("search"), &parameter("state")),
             "/shared" => self.shared_keys(&parameter("prefix")),
             "/shared/value" => self.shared_value(&parameter("key"), &parameter("version")),
             "/shared/history" => self.key_history(&parameter("key")),
@@ -249,6 +261,14 @@ impl Pages {
         })
     }
 
+    fn actions(&self, search: &str, state: &str) -> Response {
+        let text = self.actions.get(&format!("{search:?} {state:?}"), || {
+            let list = ActionList::new(&self.service, &self.samples.oldest(), search, state);
+            printable_json(serde_json::to_string(&list).unwrap_or_default())
+        });
+        Response::new(JSON, text.to_string())
+    }
+
     fn shared_keys(&self, prefix: &str) -> Response {
         let text = self.shared_keys.get(prefix, || {
             let list = SharedList::new(&self.shared, prefix);
@@ -296,8 +316,14 @@ impl Pages {
         });
         let services =
             self.service.services().into_iter().filter(|service| service.peer == Some(peer));
-        let actions = services.flat_map(|service| service.patterns).collect();
-        Response::json(&MemberDetails { info, entries: entries.collect(), actions })
+        let mut actions: Vec<Pattern> = services.flat_map(|service| service.patterns).collect();
+        if actions.is_empty() && info.state != MemberState::Alive {
+            actions = self.history.lock().withdrawn_by(peer);
+        }
+        let action_count = actions.len();
+        actions.truncate(ENTRIES);
+        let line = MemberLine::new(node, info, &[]);
+        Response::json(&MemberDetails { line, entries: entries.collect(), actions, action_count })
     }
 }
 

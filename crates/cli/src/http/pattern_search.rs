@@ -24,6 +24,18 @@ impl PatternSearch {
         self.parsed.as_ref().is_some_and(|parsed| has_pairs(pattern, parsed))
             || self.terms.iter().all(|term| has_term(pattern, term))
     }
+
+    /// Says why none of these patterns matches.
+    pub(super) fn explain<'a>(
+        &self,
+        patterns: impl Iterator<Item = &'a Pattern> + Clone,
+    ) -> String {
+        let is_missing = |term: &&String| !patterns.clone().any(|it| has_term(it, term));
+        match self.terms.iter().find(is_missing) {
+            Some(term) => format!("No action's pattern has `{term}`."),
+            None => "Each part of the search is in a pattern, but none has them all.".to_owned(),
+        }
+    }
 }
 
 fn has_pairs(pattern: &Pattern, wanted: &Pattern) -> bool {

@@ -93,7 +93,7 @@ fn page_lists_members_by_the_keys_and_actions_that_they_offer() {
     let offers =
         |search| json_of(addr, &format!("/state?offers={search}"))["members"][0]["offers"].take();
     assert_eq!(offers("web/"), json!({"first": ["web/1=a", "web/2=b", "web/3=c"], "count": 4}));
-    for search in ["cmd:now", "role:time,cmd:now"] {
+    for search in ["cmd:now", "role:time,cmd:now", "time", "role:+time"] {
         assert_eq!(offers(search), json!({"first": ["cmd:now,role:time"], "count": 1}));
     }
     for search in ["", "eb", "cmd:no", "role:time,cmd:then"] {
@@ -206,6 +206,7 @@ fn encrypted_cluster_shows_no_values_without_a_token() {
         &format!("/member/value?peer={}&key=password", agent.peer),
         "/shared/value?key=password",
         "/shared/history?key=password",
+        "/actions",
     ];
     assert!(get(addr, paths[3], "").1.contains("secret"));
     agent.run(&["keyring", "add", key_file().to_str().unwrap()]).done();

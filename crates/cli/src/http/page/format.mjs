@@ -9,6 +9,9 @@ export function duration(ms) {
   return `${Math.round(ms / 1000)} s`;
 }
 
+/** @param {number} ms */
+export const milliseconds = ms => `${ms.toFixed(ms < 10 ? 1 : 0)} ms`;
+
 /**
  * @param {number} number
  * @param {string} noun

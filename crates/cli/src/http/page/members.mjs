@@ -2,7 +2,7 @@
 
 import { get, Refusal } from './agent.mjs';
 import { $, draw, element } from './dom.mjs';
-import { counted, duration } from './format.mjs';
+import { counted, duration, milliseconds } from './format.mjs';
 import { valueCell } from './values.mjs';
 
 /**
@@ -21,6 +21,7 @@ import { valueCell } from './values.mjs';
  * @property {boolean} [matches]
  * @property {string} [zone]
  * @property {number} [phi]
+ * @property {{note?: string, ttl_ms?: number}} [drained]
  * @property {{rtt_ms: number, min_rtt_ms: number, age_ms: number, congested: boolean}} [path]
  * @property {Record<string, string>} [values]
  * @property {{first: string[], count: number}} [offers]
@@ -39,8 +40,11 @@ const HEALTH = {
 const ORDER = ['failed', 'joining', 'alive', 'left'];
 const MANY = 60;
 
-/** @param {State} state */
-export function drawHead({ cluster, health, members }) {
+/**
+ * @param {State} state
+ * @param {{absent: number, failing: number}} actions
+ */
+export function drawHead({ cluster, health, members }, { absent, failing }) {
   const labels = count(members.map(label));
   const warnings = ['suspected', 'duplicate'].filter(name => labels.has(name));
   draw($('cluster'), cluster);
@@ -50,11 +54,16 @@ export function drawHead({ cluster, health, members }) {
   $('health').className = ['joined', 'alone'].includes(health) ? color : 'bad';
   draw($('self'), `as ${members[0].name} sees it`);
   const versions = count(members.filter(member => member.state === 'alive').map(member => member.software));
+  const drained = members.filter(member => member.drained).length;
+  const uncalled = absent - failing;
   draw($('counts'),
     counter('alive', labels.get('alive')),
     ...warnings.map(name => counter(name, labels.get(name), 'warning')),
     counter('failed', labels.get('failed'), labels.has('failed') ? 'bad' : ''),
     counter('left', labels.get('left')),
+    drained > 0 && counter('drained', drained, 'warning'),
+    failing > 0 && counter(`absent ${failing === 1 ? 'action' : 'actions'} with failing calls`, failing, 'bad'),
+    uncalled > 0 && counter(`absent ${uncalled === 1 ? 'action' : 'actions'} without calls`, uncalled, 'warning'),
     ...versions.size > 1 ? [...versions].sort().map(([version, number]) => counter(`running ${version}`, number)) : []);
 }
 
@@ -65,7 +74,7 @@ export function drawHead({ cluster, health, members }) {
  */
 export function drawMembers({ members, filter_error: error, filter_hint: hint }, wantedState, search) {
   const found = members.filter(member => member.matches && (!search || member.offers));
-  const shown = found.filter(member => ['', member.state].includes(wantedState));
+  const shown = found.filter(member => ['', member.state, member.drained && 'drained'].includes(wantedState));
   shown.sort((a, b) => ORDER.indexOf(a.state) - ORDER.indexOf(b.state) || a.name.localeCompare(b.name, 'en', { numeric: true }));
   draw($('shown'), error ?? (shown.length < members.length && `${shown.length} of ${members.length}`));
   $('shown').className = error ? 'bad' : 'dim';
@@ -84,7 +93,7 @@ export function drawMembers({ members, filter_error: error, filter_hint: hint },
  * @param {string} peer an address or a name
  */
 export async function loadMember(peer) {
-  /** @type {Member & {entries: Entry[], actions: string[]}} */
+  /** @type {Member & {entries: Entry[], actions: string[], action_count: number}} */
   let member;
   try {
     member = await get('member', { peer });
@@ -109,8 +118,10 @@ export async function loadMember(peer) {
     draw($('member-info'), `${member.state} for ${duration(member.since_ms)}${doubt}${zone}${phi}`,
       `, Grapevine ${member.software}, ${counted(member.keys, 'key')}${part}`);
     draw($('member-path'), pathDetails(member));
-    const actions = member.actions.map(action => element('li', {}, offersLink(action)));
-    draw($('member-actions'), ...actions, !actions.length && element('li', { class: 'dim' }, 'none'));
+    draw($('member-drain'), ...drainDetails(member));
+    const actions = member.actions.map(action => element('li', {}, offersLink(action || '{}')));
+    const remark = actionsRemark(member.state, actions.length, member.action_count);
+    draw($('member-actions'), remark && element('li', { class: 'dim' }, remark), ...actions);
     draw($('member-keys'), ...rows);
   };
 }
@@ -122,7 +133,7 @@ export async function loadMember(peer) {
 export function clearMember(peer, info) {
   draw($('member-title'), peer);
   draw($('member-info'), info);
-  for (const id of ['member-path', 'member-actions', 'member-keys']) draw($(id));
+  for (const id of ['member-path', 'member-drain', 'member-actions', 'member-keys']) draw($(id));
 }
 
 /**
@@ -132,7 +143,29 @@ export function clearMember(peer, info) {
  */
 function whyNone(found, wantedState) {
   if (!found) return 'Some members match Filter, and others match Offering, but none matches both.';
-  return `State hides ${counted(found, 'member')}, because none of them is in the state “${wantedState}”.`;
+  return `State hides ${counted(found, 'member')}, because it only shows “${wantedState}”.`;
+}
+
+/**
+ * @param {string} state the member's state
+ * @param {number} listed
+ * @param {number} total
+ */
+function actionsRemark(state, listed, total) {
+  if (state === 'joining') return 'unknown until the member has joined';
+  const part = total > listed ? ` (the first ${listed} of ${total})` : '';
+  if (state === 'alive') return total ? part : 'none';
+  return total ? `None now. It last offered${part}:` : 'None now, and this agent has no record of earlier ones.';
+}
+
+/** @param {Member} member */
+function drainDetails({ drained }) {
+  if (!drained) return [];
+  const { note, ttl_ms: ttl } = drained;
+  return [
+    element('span', { class: 'warning' }, ttl === undefined ? 'drained' : `drained for another ${duration(ttl)}`),
+    note && element('span', { class: 'note' }, note),
+  ];
 }
 
 /** @param {string[]} names */
@@ -175,14 +208,12 @@ function card(member, usualVersion) {
       element('span', { class: 'name' }, name),
       element('span', { class: 'state' }, isOther ? `${status}, ${software}` : status),
       element('span', { class: 'address' }, name !== peer && peer),
+      element('span', { class: 'drain' }, ...drainDetails(member)),
       element('span', { class: 'values' }, values),
       element('span', { class: 'offers', title: offers }, offers),
       element('span', { class: member.indirect || member.path?.congested ? 'path bad' : 'path' }, pathSummary(member)),
       element('span', { class: 'more' }, more)));
 }
-
-/** @param {number} ms */
-const milliseconds = ms => `${ms.toFixed(ms < 10 ? 1 : 0)} ms`;
 
 /** @param {Member} member */
 function pathSummary({ self, state, path, indirect }) {
@@ -203,8 +234,8 @@ function pathDetails({ self, path, indirect }) {
 
 /**
  * Returns a link to the list of the members that offer this key or action.
- * @param {string} text
+ * @param {string} offer
  */
-function offersLink(text) {
-  return element('a', { href: `?${new URLSearchParams({ offers: text })}` }, text);
+export function offersLink(offer, text = offer) {
+  return element('a', { href: `?${new URLSearchParams({ offers: offer })}` }, text);
 }

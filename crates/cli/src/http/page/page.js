@@ -1,6 +1,7 @@
 // Polls the agent, and keeps the filters and the open dialog in the URL, so that it can be shared.
 // Each update replaces all data, so nothing is left over when the agent restarts.
 
+import { drawActions } from './actions.mjs';
 import { drawWarning, get, reportFailure, reportSuccess, stopwatch } from './agent.mjs';
 import { $, draw } from './dom.mjs';
 import { drawEvents } from './events.mjs';
@@ -8,7 +9,7 @@ import { clearMember, drawHead, drawMembers, loadMember } from './members.mjs';
 import { loadHistory, loadShared } from './shared.mjs';
 import { toggleValue } from './values.mjs';
 
-const CONTROLS = ['filter', 'offers', 'state', 'keys', 'shared', 'kind'];
+const CONTROLS = ['action', 'action-state', 'filter', 'offers', 'state', 'keys', 'shared', 'kind'];
 const DEFAULTS = { kind: 'members' };
 
 let openMember = '';
@@ -21,15 +22,17 @@ async function update() {
   const offers = $('offers').value.trim();
   const keys = $('keys').value.split(/[\s,]+/).join();
   try {
-    const [state, drawShared, ...dialogs] = await Promise.all([
+    const [state, actions, drawShared, ...dialogs] = await Promise.all([
       get('state', { filter: $('filter').value, keys, offers, kind: $('kind').value }),
+      get('actions', { search: $('action').value, state: $('action-state').value }),
       loadShared($('shared').value),
       openMember && loadMember(openMember),
       openHistory && loadHistory(openHistory),
     ]);
     // Another update has overtaken this one.
     if (number !== updates) return;
-    drawHead(state);
+    drawHead(state, actions);
+    drawActions(actions, state.members);
     drawMembers(state, $('state').value, offers);
     drawEvents(state);
     drawShared(state.health === 'joining');
