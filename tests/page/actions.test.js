@@ -52,6 +52,19 @@ describe("the web page's actions", () => {
     await shows('#member-actions', /last offered:\s+cmd:purge,dry:true/)
   })
 
+  test('show a pattern without a record as absent once a call has missed it', async (t) => {
+    const agent = await startAgent(t)
+    const mailer = await startProvider(t, 'mailer', agent)
+    await mailer.serve(['role:mail'])
+    const { shows } = await open(t, agent)
+    await shows(row('role:mail'), /served/)
+    await agent.request({ do: 'act', message: 'role:mail' })
+    await mailer.kill()
+    await shows(row('role:mail'), /gone/)
+    await assert.rejects(agent.request({ do: 'act', message: 'role:mail' }), /act_not_found/)
+    await shows(row('role:mail'), /absent, calls fail\s+last offered by mailer/)
+  })
+
   test('put failing and slow patterns first, among thousands', async (t) => {
     const agent = await startAgent(t)
     for (const name of ['a', 'b', 'c', 'd']) {
