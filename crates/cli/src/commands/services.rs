@@ -181,11 +181,13 @@ fn call(
     client.exchange(request, &[&content[..], &fields, options].concat())
 }
 
+type MessageFields = [(&'static str, Field); 2];
+
 /// Checks a message as it was typed, and returns it with the fields that carry it in a request.
 pub fn message_fields(
     pattern: &str,
     data: Option<&str>,
-) -> Result<(CallMessage, [(&'static str, Field); 2]), Failure> {
+) -> Result<(CallMessage, MessageFields), Failure> {
     let message =
         service::typed_message(pattern, data).map_err(|error| Failure::Usage(error.to_string()))?;
     let data = json_text::compact(data.unwrap_or("{}"))

@@ -119,3 +119,14 @@ fn waiting_calls_and_draining_workers_cause_no_wakeups() {
     worker.send(format!("{}\n", json!({"do": "reply", "call": call["call"]})));
     assert!([worker.reply(), worker.reply()].iter().any(|reply| reply["waiting"] == 0));
 }
+
+#[test]
+fn main_thread_sleeps_once_the_agent_is_ready() {
+    if skip::without_proc() {
+        return;
+    }
+    let agent = Agent::start(&[]);
+    agent.run(&["wait-joined"]).done();
+    let stat = format!("/proc/{0}/task/{0}/stat", agent.process.id());
+    until("it sleeps", || fs::read_to_string(&stat).unwrap().contains(") S "));
+}

@@ -13,7 +13,7 @@ use crate::agent::requests::waits::Outcome;
 use crate::agent::running::Agent;
 use crate::protocol::{Fields, Reply, ReplyError, fields_of};
 
-pub struct Route(CallMessage);
+pub struct Route(Box<CallMessage>);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -44,13 +44,13 @@ pub struct UndrainMember {
 impl Route {
     pub fn parse(name: &str, mut fields: Fields<'_>) -> Result<Route, ReplyError> {
         let message = take_message(name, &mut fields)?;
-        fields_of(name, fields).map(|NoFields {}| Route(message))
+        fields_of(name, fields).map(|NoFields {}| Route(Box::new(message)))
     }
 }
 
 impl Query for Route {
     fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
-        Ok(Reply::Route(Box::new(agent.service.call(self.0).explain()?)))
+        Ok(Reply::Route(Box::new(agent.service.call(*self.0).explain()?)))
     }
 }
 
