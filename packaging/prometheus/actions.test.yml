@@ -12,17 +12,17 @@ tests:
       - {series: 'grapevine_service_pattern_call_duration_seconds_count{job="shop", instance="a", pattern="cmd:pdf"}', values: "0+15x60"}
       - {series: 'grapevine_service_pattern_call_errors_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x20 15+15x19 300x19"}
       - {series: 'grapevine_service_pattern_absent{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x21 1x19 stale"}
-      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x21 15+15x19 300x19"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x20 15+15x19 300x19"}
     alert_rule_test:
       - eval_time: 6m45s
         alertname: GrapevineActionAbsent
         exp_alerts:
-          - exp_labels: {severity: critical, job: shop, pattern: "cmd:pdf"}
+          - exp_labels: {severity: warning, job: shop, pattern: "cmd:pdf"}
             exp_annotations:
               summary: "Calls for cmd:pdf are failing, because it has no provider"
               description: "`grapevine services` says who offered it last. Start a provider, or if it is gone for good, run `grapevine retire`."
       - {eval_time: 8m, alertname: GrapevineActionFails}
-      - {eval_time: 10m30s, alertname: GrapevineActionAbsent}
+      - {eval_time: 11m15s, alertname: GrapevineActionAbsent}
       - {eval_time: 11m30s, alertname: GrapevineActionFails}
   - name: an unrecorded pattern that is rarely called is absent
     interval: 15s
@@ -38,11 +38,12 @@ tests:
     input_series:
       - {series: 'grapevine_service_pattern_call_duration_seconds_count{job="shop", instance="a", pattern="cmd:pdf"}', values: "0+15x60"}
       - {series: 'grapevine_service_pattern_call_errors_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x20 15+15x19 300x19"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x60"}
     alert_rule_test:
       - eval_time: 6m45s
         alertname: GrapevineActionFails
         exp_alerts:
-          - exp_labels: {severity: critical, job: shop, pattern: "cmd:pdf"}
+          - exp_labels: {severity: warning, job: shop, pattern: "cmd:pdf"}
             exp_annotations:
               summary: "Most calls for cmd:pdf are failing"
               description: "`grapevine route` lists its providers. Check their logs, and the errors that the callers get."
@@ -53,9 +54,10 @@ tests:
       - {series: 'grapevine_service_pattern_call_duration_seconds_count{job="shop", instance="a", pattern="cmd:pdf"}', values: "0+15x60"}
       - {series: 'grapevine_service_pattern_call_errors_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x20 10 20x38"}
       - {series: 'grapevine_service_pattern_absent{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x21 1 1 stale"}
-      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x21 10 20x38"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x20 10 20x38"}
       - {series: 'grapevine_service_pattern_call_duration_seconds_count{job="shop", instance="a", pattern="canary:true,cmd:pdf"}', values: "0+15x20 300x39"}
       - {series: 'grapevine_service_pattern_call_errors_total{job="shop", instance="a", pattern="canary:true,cmd:pdf"}', values: "0+1x20 20x39"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="canary:true,cmd:pdf"}', values: "0x60"}
       - {series: 'grapevine_service_pattern_absent{job="shop", instance="a", pattern="cmd:old"}', values: "_x21 1x39"}
       - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:old"}', values: "_x21 0x39"}
     promql_expr_test:
@@ -67,7 +69,31 @@ tests:
       - {series: 'grapevine_service_pattern_call_duration_seconds_count{job="shop", instance="a", pattern="cmd:pdf"}', values: "0+60x15"}
       - {series: 'grapevine_service_pattern_call_errors_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x5 10 20x8"}
       - {series: 'grapevine_service_pattern_absent{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x6 1 stale"}
-      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x6 10 20x8"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x5 10 20x8"}
       - {series: 'grapevine_service_pattern_call_duration_seconds_count{job="shop", instance="a", pattern="canary:true,cmd:pdf"}', values: "0+60x5 300x9"}
       - {series: 'grapevine_service_pattern_call_errors_total{job="shop", instance="a", pattern="canary:true,cmd:pdf"}', values: "0+4x5 20x9"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="canary:true,cmd:pdf"}', values: "0x15"}
     promql_expr_test: [*nothing_fires]
+  - name: a batch of calls that meets a restart
+    interval: 15s
+    input_series:
+      - {series: 'grapevine_service_pattern_call_duration_seconds_count{job="shop", instance="a", pattern="cmd:pdf"}', values: "10x20 15x39"}
+      - {series: 'grapevine_service_pattern_call_errors_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x20 5x39"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x20 5x39"}
+    promql_expr_test: [*nothing_fires]
+  - name: the only provider keeps crashing
+    interval: 15s
+    input_series:
+      - {series: 'grapevine_service_pattern_absent{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x21 1 1 stale 1 1 stale 1 1 stale"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "0x20 15 30 33 48 63 66 81 96 99"}
+    promql_expr_test:
+      - expr: "count by (alertname) (ALERTS{alertstate='firing'})"
+        eval_time: 6m45s
+        exp_samples: [{labels: '{alertname="GrapevineActionAbsent"}', value: 1}]
+  - name: an old failure doesn't count again after a gap in the scrapes
+    interval: 1m
+    input_series:
+      - {series: 'grapevine_service_pattern_absent{job="shop", instance="a", pattern="cmd:pdf"}', values: "1x10 stale _ _ 1x10"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "1x10 stale _ _ 1x10"}
+    promql_expr_test:
+      - {expr: "count_over_time(ALERTS{alertstate='firing'}[15m])", eval_time: 24m, exp_samples: []}

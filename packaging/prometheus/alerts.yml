@@ -155,17 +155,29 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot record {{ $value }} pattern(s) that hide its actions"
           description: "If it restarts while they have no provider, their calls may run a less specific action. Its log names them, and says why."
+      - alert: GrapevineCallsFail
+        expr: rate(grapevine_service_call_errors_total[5m]) / rate(grapevine_service_calls_total[5m]) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of calls from {{ $labels.instance }} are failing"
+          description: "Check its log. Calls that nobody offers an action for only appear with `grapevine::calls` at the level debug, and errors that handlers return aren't logged."
+  - name: grapevine-actions
+    # With Prometheus's default of a minute, these would take too long to fire.
+    interval: 15s
+    rules:
       - alert: GrapevineActionAbsent
-        # The counter of an unrecorded pattern begins with its first failure, which `increase` alone
-        # would miss.
+        # The counter of a pattern that was never called begins with its first failure, which
+        # `increase` alone would miss. The last line catches a provider that keeps crashing.
         expr: >
           count by (job, pattern) (grapevine_service_pattern_absent and (
           increase(grapevine_service_pattern_absent_calls_total[5m]) > 0
           or (grapevine_service_pattern_absent_calls_total > 0
-          unless grapevine_service_pattern_absent_calls_total offset 5m)))
+          unless last_over_time(grapevine_service_pattern_absent_calls_total[1d] offset 5m)))
+          or increase(grapevine_service_pattern_absent_calls_total[1m]) > 0)
         # One scrape that meets a restart can stand for a minute.
         for: 75s
-        labels: {severity: critical}
+        labels: {severity: warning}
         annotations:
           summary: "Calls for {{ $labels.pattern }} are failing, because it has no provider"
           description: "`grapevine services` says who offered it last. Start a provider, or if it is gone for good, run `grapevine retire`."
@@ -177,17 +189,10 @@ groups:
           / (sum by (job, pattern) (irate(grapevine_service_pattern_call_duration_seconds_count[2m])) > 0)
           or sum by (job, pattern) (rate(grapevine_service_pattern_call_errors_total[2m]))
           / sum by (job, pattern) (rate(grapevine_service_pattern_call_duration_seconds_count[2m]))) > 0.5
-          and sum by (job, pattern) (increase(grapevine_service_pattern_call_errors_total[2m])) > 2.5
-          unless on (job, pattern) grapevine_service_pattern_absent
+          and sum by (job, pattern) (increase(grapevine_service_pattern_call_errors_total[2m])
+          - increase(grapevine_service_pattern_absent_calls_total[2m])) > 2.5
         for: 1m
-        labels: {severity: critical}
+        labels: {severity: warning}
         annotations:
           summary: "Most calls for {{ $labels.pattern }} are failing"
           description: "`grapevine route` lists its providers. Check their logs, and the errors that the callers get."
-      - alert: GrapevineCallsFail
-        expr: rate(grapevine_service_call_errors_total[5m]) / rate(grapevine_service_calls_total[5m]) > 0.05
-        for: 5m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $value | humanizePercentage }} of calls from {{ $labels.instance }} are failing"
-          description: "Check its log. Calls that nobody offers an action for only appear with `grapevine::calls` at the level debug, and errors that handlers return aren't logged."

@@ -8,8 +8,8 @@ use crate::pattern::Pattern;
 use crate::stats::PatternStats;
 
 const MAX_PATTERNS: usize = 1_500;
-/// Keeps the metrics of 1,000 patterns under 1 MB, in which each pattern appears six times.
-const MAX_TEXT_BYTES: usize = 80 << 10;
+/// Keeps the metrics of 1,000 patterns under 1 MB, in which each pattern appears seven times.
+const MAX_TEXT_BYTES: usize = 64 << 10;
 
 #[derive(Default)]
 pub(crate) struct Meters(Mutex<Table>);

@@ -95,7 +95,7 @@ fn by_pattern(text: &mut Text, patterns: &[PatternStats]) {
         "Patterns without a provider that are recorded, or whose calls have failed since.",
         absent.map(|(label, _)| (label.clone(), 1)),
     );
-    let missed = labeled.iter().filter(|(_, it)| it.absent || it.absent_calls > 0);
+    let missed = labeled.iter().filter(|(_, it)| it.absent || it.calls > 0);
     text.family(
         "service_pattern_absent_calls_total",
         "counter",

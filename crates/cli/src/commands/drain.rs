@@ -28,6 +28,9 @@ pub fn drain(
     ttl: Option<Duration>,
     args: &ClientArgs,
 ) -> Result<(), Failure> {
+    if ttl.is_some_and(|ttl| ttl.is_zero()) {
+        return Err(Failure::Usage("--ttl is zero; to end a drain, use `undrain`".to_owned()));
+    }
     let text = text.filter(|text| !text.is_empty());
     let signature = signed(&user_name(), text).map_err(|error| Failure::Failed(error.message))?;
     let mut client = Client::connect(args.agent.control.as_deref())?;
@@ -66,7 +69,7 @@ pub fn undrain(member: &str, args: &ClientArgs) -> Result<(), Failure> {
 
 /// What still depends on a drained member.
 struct Remains {
-    /// Its patterns that no member in service offers.
+    /// Its patterns that no member in service offers, or offers as a fallback if it does.
     sole_patterns: BTreeSet<String>,
     /// Its keys under [`SERVICE_PREFIX`] that it hasn't withdrawn.
     remaining_keys: BTreeSet<String>,
@@ -99,10 +102,14 @@ impl Remains {
             }
             own
         };
-        let patterns = patterns(client)?;
+        let services = client.request("services", &[])?;
+        let sole = |field| {
+            let offered = patterns(&services, field);
+            without_others(of_member(&offered), &offered)
+        };
         let remaining_keys = of_member(&keys);
         Ok(Remains {
-            sole_patterns: without_others(of_member(&patterns), &patterns),
+            sole_patterns: &sole("patterns") | &sole("fallbacks"),
             sole_keys: without_others(&of_member(before) | &remaining_keys, &keys),
             remaining_keys,
         })
@@ -112,11 +119,11 @@ impl Remains {
         let mut lines = vec![format!("{name} is drained")];
         let lists = [
             (
-                "It still gets calls for these patterns, which no member in service offers:",
+                "It still gets calls for these patterns, which no member in service can take:",
                 &self.sole_patterns,
             ),
             (
-                "It still has these keys, because a drain only withdraws keys announced through an agent:",
+                "It still has these keys, which weren't announced through an up-to-date agent:",
                 &self.remaining_keys,
             ),
         ];
@@ -133,11 +140,11 @@ fn service_keys(client: &mut Client) -> Result<Vec<Held>, Failure> {
     Ok(reply.objects("found").filter_map(|it| it.text("name").zip(it.text("key"))).collect())
 }
 
-fn patterns(client: &mut Client) -> Result<Vec<Held>, Failure> {
+fn patterns(services: &Object, field: &str) -> Vec<Held> {
     let offers = |service: Object| {
         let name = service.text("name").unwrap_or_default();
-        let patterns = service.items("patterns").filter_map(json_text::string);
+        let patterns = service.items(field).filter_map(json_text::string);
         Vec::from_iter(patterns.map(|pattern| (name.clone(), pattern)))
     };
-    Ok(client.request("services", &[])?.objects("services").flat_map(offers).collect())
+    services.objects("services").flat_map(offers).collect()
 }

@@ -152,6 +152,6 @@ fn metrics_of_a_thousand_patterns_stay_under_a_megabyte() {
         }
     });
     let metrics = provider.metrics();
-    assert_eq!(metrics.lines().filter(|line| line.contains("billing")).count(), 6_000);
+    assert_eq!(metrics.lines().filter(|line| line.contains("billing")).count(), 7_000);
     assert!(metrics.len() < 1_000_000, "{} bytes", metrics.len());
 }

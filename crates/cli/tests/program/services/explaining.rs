@@ -126,3 +126,12 @@ fn drain_names_the_patterns_that_no_member_in_service_offers() {
     let shown = second.run(&["route", "cmd:both"]).done();
     assert!(shown.contains("Providers: first (drained), second (drained)"), "{shown}");
 }
+
+#[test]
+fn drain_names_a_pattern_that_only_its_member_offers_as_a_fallback() {
+    let first = serving(&["cmd:both=true"], &["--name", "first", "--fallback", "cmd:both"]);
+    let second = serving(&["cmd:both=true"], &["--seed", &first.peer]);
+    knows(&second, &first.peer, &["cmd:both"]);
+    second.run(&["drain", "first", "--ttl", "0s"]).misused();
+    assert!(second.run(&["drain", "first"]).done().ends_with("can take:\n  cmd:both\n"));
+}
