@@ -32,12 +32,13 @@ enum Condition {
     HasKey(String),
     HasValue {
         key: String,
-        /// `None` if it could not be encoded, in which case no member can have it.
-        wanted: Option<Value>,
-        /// A pointer, so that only the programs that compare values contain the code for it.
-        matches: fn(&Value, &Value) -> bool,
+        /// One of these has to match. A value that could not be encoded is left out.
+        wanted: Vec<(Value, Comparison)>,
     },
 }
+
+/// A pointer, so that only the programs that compare values contain the code for it.
+type Comparison = fn(&Value, &Value) -> bool;
 
 impl MemberFilter {
     /// Selects the members that are alive, including this node. Like
@@ -77,18 +78,20 @@ impl MemberFilter {
     /// Values are compared as in JSON: `80` equals `80.0` but not `"80"`, and the order of the
     /// fields in a map doesn't matter.
     pub fn with_value(self, key: impl Into<String>, value: impl IntoValue) -> Self {
-        let wanted = value.into_value().ok();
-        self.and(Condition::HasValue { key: key.into(), wanted, matches: Value::means_the_same_as })
+        let wanted = value.into_value().map(|it| (it, Value::means_the_same_as as Comparison));
+        self.and(Condition::HasValue { key: key.into(), wanted: Vec::from_iter(wanted) })
     }
 
     /// Keeps only the members whose value for `key` matches `text`, either as a string or when
-    /// printed as compact JSON.
+    /// printed as compact JSON, or is the same as `value`, which is what the text stands for.
     ///
-    /// This is meant for filters typed by a user, where `80` should match both `80` and `"80"`.
+    /// This is meant for filters typed by a user, where `80` should match `80`, `80.0` and `"80"`.
     #[doc(hidden)]
-    pub fn with_text(self, key: impl Into<String>, text: impl Into<String>) -> Self {
-        let wanted = Value::encode(&text.into()).ok();
-        self.and(Condition::HasValue { key: key.into(), wanted, matches: has_text })
+    pub fn with_text(self, key: &str, text: &str, value: Option<Value>) -> Self {
+        let mut wanted = Vec::<(Value, Comparison)>::new();
+        wanted.extend(Value::encode(text).map(|it| (it, has_text as Comparison)));
+        wanted.extend(value.map(|it| (it, Value::means_the_same_as as Comparison)));
+        self.and(Condition::HasValue { key: key.into(), wanted })
     }
 
     fn and(mut self, condition: Condition) -> Self {
@@ -123,9 +126,8 @@ impl Condition {
                 core.members().zone(peer).is_some_and(|zone| zone.as_str() == wanted)
             }
             Condition::HasKey(key) => read(key).is_some(),
-            Condition::HasValue { key, wanted, matches } => {
-                read(key).zip(wanted.as_ref()).is_some_and(|(found, wanted)| matches(found, wanted))
-            }
+            Condition::HasValue { key, wanted } => read(key)
+                .is_some_and(|found| wanted.iter().any(|(wanted, matches)| matches(found, wanted))),
         }
     }
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use grapevine_cluster::{Member, MemberFilter, MemberState, Node, Value};
 use serde::{Deserialize, Deserializer, de};
 
+use crate::json::value_from_text;
+
 /// The states in which members are listed.
 const STATES: [MemberState; 4] =
     [MemberState::Joining, MemberState::Alive, MemberState::Failed, MemberState::Left];
@@ -86,7 +88,7 @@ impl Filter {
             filter = filter.with_value(key, value.clone());
         }
         for (key, text) in &self.with_text {
-            filter = filter.with_text(key, text);
+            filter = filter.with_text(key, text, value_from_text(text).ok());
         }
         if self.without_self {
             filter = filter.without_self();

@@ -42,6 +42,15 @@ fn members_and_owners_take_the_same_filter() {
 }
 
 #[test]
+fn typed_filter_matches_an_equal_value() {
+    let values = [r#"--set=web={"path":"/","port":80}"#, "--set=weight:=2.0", "--set=release=1.1"];
+    let agent = Agent::start(&[&["--name=web-1"], &values[..]].concat());
+    let matches = |filter| agent.run(&["members", filter]).done().contains("web-1");
+    assert!([r#"web={"port":80.0,"path":"/"}"#, "weight=2", "weight=2.0"].into_iter().all(matches));
+    assert!(![r#"web={"port":80}"#, r#"weight="2""#, "release=1.10"].into_iter().any(matches));
+}
+
+#[test]
 fn member_that_has_left_is_listed_but_owns_nothing() {
     let (web, db) = pair();
     db.terminate();

@@ -126,7 +126,7 @@ fn owners_are_the_same_in_all_releases() {
     }
     sim.run_for(ms(1_000));
     assert_eq!(
-        numbers(nodes[0].owners("anna", 9, MemberFilter::alive().with_text("role", "db"))),
+        numbers(nodes[0].owners("anna", 9, MemberFilter::alive().with_text("role", "db", None))),
         [second, fourth]
     );
     assert_eq!(

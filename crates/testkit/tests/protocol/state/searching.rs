@@ -30,8 +30,8 @@ fn filters_combine_state_zone_and_entries() {
     assert_eq!(names(MemberFilter::all().in_zone("odd").with_key("shard/10")), ["m1"]);
     assert_eq!(names(MemberFilter::all().with_value("shard/1", 3_i64)), ["m3"]);
     assert!(names(MemberFilter::all().with_value("shard/10", 1)).is_empty());
-    assert_eq!(names(MemberFilter::all().with_text("shard/10", "1")), ["m1"]);
-    assert_eq!(names(MemberFilter::all().with_text("shard/1", "1")), ["m1"]);
+    assert_eq!(names(MemberFilter::all().with_text("shard/10", "1", None)), ["m1"]);
+    assert_eq!(names(MemberFilter::all().with_text("shard/1", "1", None)), ["m1"]);
 }
 
 #[test]
