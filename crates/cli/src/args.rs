@@ -37,7 +37,7 @@ pub struct Args {
 }
 
 /// The command-line arguments. Under Python, these differ from the process's own arguments.
-pub static WORDS: OnceLock<Vec<OsString>> = OnceLock::new();
+static WORDS: OnceLock<Vec<OsString>> = OnceLock::new();
 
 impl Args {
     pub fn words() -> Vec<OsString> {
@@ -53,8 +53,10 @@ impl Args {
     }
 
     /// Parses the command line and the environment. Exits with status 2 if they are invalid.
-    pub fn of_process() -> Args {
+    pub fn of_process(words: Vec<OsString>) -> Args {
+        // Defining the commands takes most of a short command's time, so it only happens once.
         let mut command = Args::definition();
+        WORDS.get_or_init(|| move_options_after_command(&command, words));
         let matches = command.try_get_matches_from_mut(Args::words());
         let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
         args.unwrap_or_else(|error| exit_with(&error.format(&mut command)))
@@ -63,9 +65,7 @@ impl Args {
 
 /// Lets `--control` and `--json` come before the command. They can't be global options, because
 /// they mean something else to `agent`, which also reads them from its configuration file.
-pub fn move_options_after_command(words: Vec<OsString>) -> Vec<OsString> {
-    let cli = Args::command();
-    let mut command = &cli;
+fn move_options_after_command(mut command: &clap::Command, words: Vec<OsString>) -> Vec<OsString> {
     let mut rest = words.into_iter().peekable();
     let mut words = Vec::from_iter(rest.next());
     let mut control = Vec::new();

@@ -51,8 +51,7 @@ pub fn main(words: Vec<OsString>) -> u8 {
         Ok(words) => words,
         Err(failure) => return failure.report(),
     };
-    args::WORDS.get_or_init(|| args::move_options_after_command(words));
-    let args = Args::of_process();
+    let args = Args::of_process(words);
     match args.command {
         Command::Agent(_) => drop(logging::start()),
         _ => logging::of_environment("warn").init(),
