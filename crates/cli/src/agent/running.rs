@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, after, never};
 use grapevine_cluster::support::{DRAIN_TIME, log_lost_writes};
 use grapevine_cluster::{Error, Node, SharedKeys};
+use grapevine_embed::host::Crew;
 use grapevine_embed::settings::Settings;
 use grapevine_service::Service;
 
@@ -55,6 +56,8 @@ pub struct Agent {
     /// The maximum request length.
     pub max_line_bytes: usize,
     pub quotas: Quotas,
+    /// The threads for calls, and for other requests that wait.
+    pub crew: Crew,
     pub write_log: Option<WriteLog>,
     pub known: KnownPool,
     pub own_keys: parking_lot::Mutex<OwnKeys>,
@@ -144,6 +147,7 @@ impl Agent {
             write_log: args.log_shared_writes.then(WriteLog::default),
             known: KnownPool::default(),
             quotas: Quotas::new(max_line_bytes, settings.node.limits.map_bytes),
+            crew: Crew::default(),
             own_keys,
             restored: setup.restored,
             parent_was_signaled: setup.parent_was_signaled,

@@ -280,8 +280,8 @@ impl Session {
         let _replying = self.replies.writing.token();
         let RequestLine { id, is_call, is_shared_write, replies_to, request, bytes } = line;
         match request.and_then(|request| self.dispatch(&id, request, bytes)) {
-            Ok(Outcome::Reply(reply)) => self.write(&reply_line(&id, Ok(reply))),
-            Ok(Outcome::Partial(reply)) => self.write(&partial_reply_line(&id, reply)),
+            Ok(Outcome::Reply(reply)) => self.reply_now(&id, reply_line(&id, Ok(reply))),
+            Ok(Outcome::Partial(reply)) => self.reply_now(&id, partial_reply_line(&id, reply)),
             Ok(Outcome::Wait(wait)) => self
                 .wait(&id, wait, bytes)
                 .or_else(|problem| self.write(&reply_line(&id, Err(problem)))),
@@ -430,7 +430,7 @@ impl Session {
             act.mark_as_bystander();
         }
         act.accept(&self.agent);
-        self.reply_later("call", id, Some(share), move |agent| {
+        self.reply_later(id, Some(share), move |agent| {
             let _memory = memory;
             act.call(agent)
         })
@@ -440,7 +440,7 @@ impl Session {
         let share = self.agent.quotas.waits.take(self.client, 1)?;
         let memory = self.agent.quotas.held_bytes.take_if_large(self.client, bytes)?;
         let requester = self.interest.requester_of(id);
-        let waiting = self.reply_later("wait", id, Some(share), move |agent| {
+        let waiting = self.reply_later(id, Some(share), move |agent| {
             let _memory = memory;
             wait(agent, &requester)
         });
@@ -488,7 +488,7 @@ impl Session {
         };
         let memory = self.agent.quotas.held_bytes.take_if_large(self.client, task.bytes())?;
         let Started { wait, has_written } = task.start(&self.agent, &self.order)?;
-        let waiting = self.reply_later("wait", id, Some(share), move |agent| {
+        let waiting = self.reply_later(id, Some(share), move |agent| {
             let _memory = memory;
             let reply = wait(agent, &requester);
             flush_copy(agent);
@@ -514,7 +514,7 @@ impl Session {
         let timeout = Duration::from_millis(drain.timeout_ms);
         let share = self.begin_leaving()?;
         self.owes_leave |= share.is_none();
-        self.reply_later("drain", id, share, move |agent| {
+        self.reply_later(id, share, move |agent| {
             agent.drain(timeout);
             Ok(Reply::Done {})
         })
@@ -529,7 +529,7 @@ impl Session {
     /// Leaves on a separate thread, because the client may have to answer calls in the meantime.
     fn leave(&mut self, id: &RawValue) -> Result<Outcome, ReplyError> {
         let share = if take(&mut self.owes_leave) { None } else { self.begin_leaving()? };
-        self.reply_later("leave", id, share, |agent| {
+        self.reply_later(id, share, |agent| {
             log::info!("leaving on request");
             agent.leave()?;
             Ok(if agent.has_dropped_work() {
@@ -540,11 +540,21 @@ impl Session {
         })
     }
 
-    /// Does some work on a new thread, so that other requests don't wait, and then replies. A
+    /// Writes a reply, unless too much memory is taken up by those that clients haven't read.
+    fn reply_now(&self, id: &RawValue, text: String) -> io::Result<()> {
+        match self.agent.quotas.hold_reply(self.client, &text) {
+            Ok(_memory) => self.write(&text),
+            Err(problem) => {
+                drop(text);
+                self.write(&reply_line(id, Err(ReplyError { not_run: false, ..problem })))
+            }
+        }
+    }
+
+    /// Does some work on another thread, so that other requests don't wait, and then replies. A
     /// client that doesn't read its replies keeps `share`, and so only runs into its own limits.
     fn reply_later(
         &self,
-        thread_name: &str,
         id: &RawValue,
         share: Option<Share>,
         work: impl FnOnce(&Agent) -> Result<Reply, ReplyError> + Send + 'static,
@@ -559,7 +569,7 @@ impl Session {
         let reply = move || {
             let _held = (pending, id_memory);
             let mut text = reply_line(&id, work(&agent));
-            let memory = agent.quotas.held_bytes.take_if_large(client, text.len());
+            let memory = agent.quotas.hold_reply(client, &text);
             if let Err(problem) = &memory {
                 let why = format!("the result was dropped, because {}", problem.message);
                 text = reply_line(&id, Err(ReplyError::new("result_too_large", why)));
@@ -567,8 +577,8 @@ impl Session {
             // The client may have closed the connection.
             let _ = writer.write_releasing(&text, share);
         };
-        let started = thread::Builder::new().name(thread_name.to_owned()).spawn(reply);
-        started.map(|_| Outcome::Started).map_err(|error| ReplyError::no_thread(&error))
+        let started = self.agent.crew.run(reply);
+        started.map(|()| Outcome::Started).map_err(|error| ReplyError::no_thread(&error))
     }
 
     fn subscribe(&mut self, id: &RawValue, request: &Subscribe) -> Result<Outcome, ReplyError> {

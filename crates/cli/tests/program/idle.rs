@@ -21,7 +21,7 @@ fn context_switches(agent: &Agent) -> BTreeMap<String, u64> {
         let status = fs::read_to_string(task.path().join("status")).unwrap_or_default();
         let fields: BTreeMap<_, _> =
             status.lines().filter_map(|line| line.split_once(":\t")).collect();
-        if let Some(&name @ ("client" | "events" | "wait" | "call" | "calls")) = fields.get("Name")
+        if let Some(&name @ ("client" | "events" | "grapevine-task" | "calls")) = fields.get("Name")
         {
             let counts = fields.iter().filter(|(field, _)| field.ends_with("ctxt_switches"));
             let total = counts.map(|(_, count)| count.parse::<u64>().unwrap()).sum();
@@ -55,6 +55,7 @@ fn check_idle(agent: &Agent, held: &[Value]) {
         }
         clients.push(send(agent, &json!({"do": "subscribe", "topic": "t", "resume": resume})));
     }
+    let streams = clients.len();
     for mut request in held.iter().cloned() {
         request["timeout_ms"] = HOUR_MS.into();
         let half_closed = send(agent, &request);
@@ -62,9 +63,10 @@ fn check_idle(agent: &Agent, held: &[Value]) {
         clients.extend([half_closed, send(agent, &request)]);
     }
     expect_asleep(agent, 2 * clients.len());
-    while let Some(client) = clients.pop() {
-        drop(client);
-        until("its threads end", || context_switches(agent).len() == 2 * clients.len());
+    for kept in (0..=streams).rev() {
+        clients.truncate(kept);
+        // One thread stays for the next request that waits.
+        until("their threads end", || context_switches(agent).len() == 2 * kept + 1);
     }
 }
 

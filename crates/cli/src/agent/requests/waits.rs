@@ -1,4 +1,4 @@
-//! Requests that wait for something, each on a dedicated thread.
+//! Requests that wait for something, each on a thread of the agent's crew.
 
 use std::time::Duration;
 

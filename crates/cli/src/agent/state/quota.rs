@@ -91,6 +91,11 @@ impl Quotas {
             held_bytes: Quota::new("bytes of messages and unread results", held, held),
         }
     }
+
+    /// Reserves the memory for a reply. Even the largest one gets through if there are no others.
+    pub fn hold_reply(&self, client: Client, text: &str) -> Result<Option<Share>, ReplyError> {
+        self.held_bytes.take_if_large(client, text.len().min(self.held_bytes.total / 3))
+    }
 }
 
 impl Client {

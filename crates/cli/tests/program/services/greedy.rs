@@ -1,6 +1,8 @@
 //! Clients that take all they can get. Other clients are still served, and the agent recovers.
 
-use std::io::Write;
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 
 use serde_json::{Value, json};
@@ -51,7 +53,51 @@ fn waits_are_limited_and_end_with_their_connection() {
     assert_eq!((&reply["id"], &reply["error"]["not_run"]), (&json!(LIMIT), &json!(true)));
     other.done(json!({"do": "wait_joined"}));
     drop(greedy);
-    until("their threads have ended", || threads(&agent.process) <= before);
+    // One stays for the next request.
+    until("their threads have ended", || threads(&agent.process) <= before.map(|count| count + 1));
+}
+
+#[test]
+fn calls_in_a_row_share_their_threads() {
+    let agent = Agent::start(&[]);
+    if threads(&agent.process).is_none() {
+        return;
+    }
+    let mut talk = agent.connect();
+    serve(&mut talk, "a:1");
+    let mut seen = BTreeSet::new();
+    for _ in 0..100 {
+        send(&mut talk, "call", act("a:1"));
+        let (call, _) = next_call(&mut talk);
+        let tasks = fs::read_dir(format!("/proc/{}/task", agent.process.id())).unwrap();
+        seen.extend(tasks.map(|task| task.unwrap().file_name()));
+        send(&mut talk, "reply", json!({"do": "reply", "call": call, "result": {}}));
+        talk.reply();
+        talk.reply();
+    }
+    assert!(seen.len() < 50, "{} threads", seen.len());
+}
+
+/// One process gets half of the 258 MiB for messages and replies.
+#[test]
+#[ignore = "slow"]
+fn unread_lists_are_limited() {
+    let agent = Agent::start(&[]);
+    let mut talk = agent.connect();
+    for n in 0..200 {
+        talk.done(json!({"do": "shared_set", "key": n.to_string(), "value": "x".repeat(50_000)}));
+    }
+    let unread = |_| {
+        let mut stream = UnixStream::connect(&agent.control).unwrap();
+        stream.write_all(b"{\"do\":\"shared_list\"}\n").unwrap();
+        stream.read_exact(&mut [0]).unwrap();
+        stream
+    };
+    let streams: Vec<UnixStream> = (0..14).map(unread).collect();
+    assert!(talk.refused("overloaded", json!({"do": "shared_list"})).contains("unread results"));
+    talk.done(json!({"do": "shared_get", "key": "1"}));
+    drop(streams);
+    until("the memory is free again", || talk.ask(json!({"do": "shared_list"}))["ok"] == true);
 }
 
 /// One process gets half of the 258 MiB for lines that are being read.
