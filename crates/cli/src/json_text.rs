@@ -2,12 +2,11 @@
 //!
 //! The text must be valid JSON without white space around it, as a `RawValue` is.
 
-use std::collections::BTreeMap;
 use std::fmt::{self, Display, Write};
 
-use serde::Deserialize;
+use grapevine_service::json::each_field;
+pub use grapevine_service::json::items;
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 /// An object's fields in their order, each as JSON.
 #[derive(Clone, Debug, Default)]
@@ -90,20 +89,18 @@ pub fn quoted(text: &str) -> String {
     serde_json::to_string(text).unwrap_or_default()
 }
 
-/// The items of a list. Any other kind of JSON has none.
-pub fn items(json: &str) -> impl Iterator<Item = &str> {
-    parts(json.strip_prefix('[').unwrap_or_default())
-}
-
 /// The names and values in an object. Any other kind of JSON has none.
 pub fn fields(json: &str) -> impl Iterator<Item = (String, &str)> {
-    let mut parts = parts(json.strip_prefix('{').unwrap_or_default());
-    std::iter::from_fn(move || Some((string(parts.next()?)?, parts.next()?)))
+    let mut all = Vec::new();
+    each_field(json, |name, value| all.push((name.into_owned(), value)));
+    all.into_iter()
 }
 
 /// Finds one field of an object.
 pub fn field<'a>(json: &'a str, field: &str) -> Option<&'a str> {
-    fields(json).find(|(name, _)| name == field).map(|(_, value)| value)
+    let mut found = None;
+    each_field(json, |name, value| found = found.or((name == field).then_some(value)));
+    found
 }
 
 /// Removes white space, and writes strings and numbers in their usual form.
@@ -112,55 +109,6 @@ pub fn compact(json: &str) -> serde_json::Result<String> {
     let mut reader = serde_json::Deserializer::from_str(json);
     serde_transcode::transcode(&mut reader, &mut serde_json::Serializer::new(&mut text))?;
     String::from_utf8(text).map_err(serde::de::Error::custom)
-}
-
-/// Whether a program may have turned `original` into `copy` by parsing and writing it. It may have
-/// reordered fields, and `is_same_number` says how it may have changed a number. The depth of
-/// `original` bounds the recursion, and its size the memory.
-pub fn is_copy(
-    copy: &str,
-    original: &str,
-    is_same_number: fn(&serde_json::Number, &serde_json::Number) -> bool,
-) -> bool {
-    let is_same = |copy, original| is_copy(copy, original, is_same_number);
-    match (copy.bytes().next(), original.bytes().next()) {
-        _ if copy == original => true,
-        (Some(b'['), Some(b'[')) => {
-            let mut copies = items(copy);
-            items(original).all(|item| copies.next().is_some_and(|copy| is_same(copy, item)))
-                && copies.next().is_none()
-        }
-        (Some(b'{'), Some(b'{')) => {
-            let originals: BTreeMap<String, &str> = fields(original).collect();
-            let mut copies = BTreeMap::new();
-            for (name, value) in fields(copy) {
-                if !originals.contains_key(&name) {
-                    return false;
-                }
-                copies.insert(name, value);
-            }
-            let mut pairs = copies.values().zip(originals.values());
-            copies.len() == originals.len() && pairs.all(|(copy, value)| is_same(copy, value))
-        }
-        (Some(b'"'), Some(b'"')) => string(copy) == string(original),
-        _ => match (copy.parse(), original.parse()) {
-            (Ok(copy), Ok(original)) => copy == original || is_same_number(&copy, &original),
-            _ => false,
-        },
-    }
-}
-
-/// The pieces of JSON between commas and colons, up to the closing bracket.
-fn parts(mut rest: &str) -> impl Iterator<Item = &str> {
-    std::iter::from_fn(move || {
-        rest = rest.trim_start_matches([',', ':', ' ', '\t', '\r', '\n']);
-        if rest.starts_with([']', '}']) {
-            return None;
-        }
-        let part = <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(rest)).ok()?;
-        rest = rest.get(part.get().len()..)?;
-        Some(part.get())
-    })
 }
 
 #[cfg(test)]
@@ -185,22 +133,5 @@ mod tests {
         let tree: Value = serde_json::from_str(json).unwrap();
         assert_eq!(compact(json).unwrap(), tree.to_string());
         assert!(compact(&("[".repeat(10_000) + &"]".repeat(10_000))).is_err());
-    }
-
-    #[test]
-    fn copy_may_differ_only_in_its_form() {
-        let original = r#"{"a":[1.5,"ü"],"b":null}"#;
-        let is_copy = |copy| is_copy(copy, original, |_, _| false);
-        assert!(is_copy(r#"{"b": null, "a": [1.50, "\u00fc"]}"#));
-        for other in [
-            r#"{"a":[1.5,"ü"]}"#,
-            r#"{"a":[1.5,"ü"],"b":null,"c":1}"#,
-            r#"{"a":[1.5],"b":null}"#,
-            r#"{"a":[1.5,"ü",1],"b":null}"#,
-            r#"{"a":["1.5","ü"],"b":null}"#,
-            r#"{"a":[1.5,"ü"],"b":false}"#,
-        ] {
-            assert!(!is_copy(other), "{other}");
-        }
     }
 }

@@ -3,13 +3,12 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use serde::de::{self, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use crate::json::changes::{Numbers, scan};
 use crate::json::keys::{HashedKey, KeyHasher, unquoted};
 use crate::json::{self, is_integer, problem};
 use crate::pattern::compare::{Compared, STRUCTURE, as_text};
@@ -77,10 +76,12 @@ impl Index {
 }
 
 impl<'a> Fields<'a> {
-    /// Reads an object. Its values can be parsed safely.
+    /// Reads an object. Its values can be parsed safely, and every parser gets the same ones,
+    /// because no key is repeated.
     pub(crate) fn read(text: &'a str) -> Result<Fields<'a>, String> {
-        json::check(text)?;
-        Fields::read_unchecked(text)
+        let fields = Fields::read_unchecked(text)?;
+        scan(text, Numbers::Serialized).map_err(|change| change.describe())?.check()?;
+        Ok(fields)
     }
 
     /// Reads an object without [`json::check`]. Its values must be checked before they are parsed.
@@ -94,10 +95,16 @@ impl<'a> Fields<'a> {
     /// Reads the fields up to the first error, such as the end of truncated input.
     pub(crate) fn read_part(text: &'a str) -> (Fields<'a>, Option<serde_json::Error>) {
         let mut index = Index::default();
-        let mut json = serde_json::Deserializer::from_str(text);
-        let read = json.deserialize_any(IndexInto { text, index: &mut index });
-        let error = read.and_then(|()| json.end()).err();
-        (Fields { text, index: Cow::Owned(index), pattern_keys: None }, error)
+        let range_of = |part: &RawValue| {
+            let start = part.get().as_ptr().addr() - text.as_ptr().addr();
+            start..start + part.get().len()
+        };
+        let read = json::read_fields(serde_json::Deserializer::from_str(text), |key, value| {
+            index.push(range_of(key), range_of(value));
+            // Each key takes more memory than its text.
+            index.check_len()
+        });
+        (Fields { text, index: Cow::Owned(index), pattern_keys: None }, read.err())
     }
 
     /// Returns the fields of an object that has been read before.
@@ -210,36 +217,4 @@ pub(crate) fn outline<'k>(
         pairs.push(format!("{}:{}", key.escape_debug(), value.escape_debug()));
     }
     format!("{{{}}}", pairs.join(","))
-}
-
-/// Reads an object into an index, which keeps the fields before an error.
-struct IndexInto<'i, 'a> {
-    text: &'a str,
-    index: &'i mut Index,
-}
-
-impl<'a> Visitor<'a> for IndexInto<'_, 'a> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    /// The usual error would contain an escaped copy of the whole string.
-    fn visit_str<E: de::Error>(self, _: &str) -> Result<(), E> {
-        Err(E::invalid_type(de::Unexpected::Other("string"), &self))
-    }
-
-    fn visit_map<A: MapAccess<'a>>(self, mut object: A) -> Result<(), A::Error> {
-        let range_of = |part: &RawValue| {
-            let start = part.get().as_ptr().addr() - self.text.as_ptr().addr();
-            start..start + part.get().len()
-        };
-        while let Some((key, value)) = object.next_entry()? {
-            self.index.push(range_of(key), range_of(value));
-            // Each key takes more memory than its text.
-            self.index.check_len().map_err(de::Error::custom)?;
-        }
-        Ok(())
-    }
 }

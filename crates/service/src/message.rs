@@ -12,7 +12,7 @@ use serde_json::{Map, Number, Value};
 use crate::error::ActError;
 use crate::fields::{Field, Fields, compared, outline};
 use crate::json::keys::unquoted;
-use crate::json::meaning::is_same;
+use crate::json::meaning::{is_same, same_kind};
 use crate::json::{self, kind_of};
 use crate::object::{Object, Refusal};
 use crate::pattern::compare::Compared;
@@ -77,14 +77,16 @@ impl CallMessage {
                 )));
             }
             match written.value(&key) {
-                Some(value) if is_same(value, field.value) => has_copies = true,
+                Some(value) if is_same(value, field.value, same_kind) => has_copies = true,
                 Some(_) => conflicts.push(key.into_owned()),
                 None => has_own_keys = true,
             }
         }
         if has_copies {
             data.remove_where(|field| {
-                written.value(&field.name()).is_some_and(|value| is_same(value, field.value))
+                written
+                    .value(&field.name())
+                    .is_some_and(|value| is_same(value, field.value, same_kind))
             });
         }
         let directives = Directives::parse(&written)?;
@@ -152,7 +154,7 @@ impl CallMessage {
             let key = field.name();
             let given =
                 self.data.fields().value(&key).or_else(|| self.pattern.fields().value(&key));
-            given.is_some_and(|value| is_same(value, field.value))
+            given.is_some_and(|value| is_same(value, field.value, same_kind))
         })
     }
 
@@ -195,8 +197,8 @@ impl fmt::Debug for CallMessage {
 
 impl PartialEq for CallMessage {
     fn eq(&self, other: &CallMessage) -> bool {
-        is_same(self.pattern_json(), other.pattern_json())
-            && is_same(self.data_json(), other.data_json())
+        is_same(self.pattern_json(), other.pattern_json(), same_kind)
+            && is_same(self.data_json(), other.data_json(), same_kind)
     }
 }
 

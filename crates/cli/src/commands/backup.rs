@@ -160,7 +160,9 @@ fn exact_value(entry: &Entry<&RawValue>) -> Result<Encoded, String> {
     let json = entry.value.get();
     match &entry.msgpack {
         None => value_from_json(json).map(Encoded).map_err(|error| error.to_string()),
-        Some(exact) if json_text::is_copy(json, &exact.to_json(), stands_for) => Ok(exact.clone()),
+        Some(exact) if grapevine_service::json::is_same(json, &exact.to_json(), stands_for) => {
+            Ok(exact.clone())
+        }
         Some(_) => {
             Err("`value` doesn't match `msgpack`; to import an edited value, remove `msgpack`, or \
                  if a tool such as jq has changed a number, use the original backup"

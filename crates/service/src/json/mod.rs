@@ -8,6 +8,7 @@
 pub(crate) mod changes;
 pub(crate) mod keys;
 pub(crate) mod meaning;
+mod parts;
 pub(crate) mod tokens;
 
 use grapevine_cluster::support::{Transcoded, fits_float, hide_value};
@@ -17,6 +18,9 @@ use serde_json::Map;
 
 use crate::json::changes::{Numbers, scan};
 use crate::json::tokens::{Shape, Token, Tokens};
+
+pub use meaning::{NumberRule, is_same};
+pub use parts::{each_field, items, name_in, read_fields};
 
 /// Leaves room for the reply around a value, within the 127 levels that serde_json accepts.
 pub(crate) const MAX_PORTABLE_DEPTH: usize = 100;

@@ -24,6 +24,19 @@ fn is_fine(service: &Service) {
 }
 
 #[test]
+fn message_with_a_repeated_key_reaches_no_handler() {
+    let _others = with_others();
+    let service = service();
+    let mut client = Client::of(&service);
+    for message in [r#"{"a":2,"a":1}"#, r#"{"\u0061":2,"a":1}"#, r#"{"a":1,"b":[{"c":1,"c":2}]}"#] {
+        let line = request("x/1", &json!("MESSAGE")).to_string().replace(r#""MESSAGE""#, message);
+        client.send_bytes(format!("{line}\n").as_bytes());
+        assert_eq!(code(&client.line().unwrap()), "invalid_message", "{message}");
+    }
+    is_fine(&service);
+}
+
+#[test]
 fn junk_gets_an_error_and_closes_only_its_connection() {
     let _others = with_others();
     let service = service();

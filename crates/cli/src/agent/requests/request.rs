@@ -1,10 +1,10 @@
 //! The requests of the line protocol, and how they are parsed.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 
 use grapevine_service::json;
 use serde::Deserialize;
-use serde::de::{self, DeserializeOwned, Deserializer, MapAccess, Visitor};
+use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use strum::{EnumDiscriminants, EnumString, IntoStaticStr, VariantNames};
 
@@ -376,60 +376,41 @@ fn list_requests() -> String {
 /// Salvages the first fields of an unreadable line, so that neither the client nor the caller of
 /// the call that it replies to is left waiting.
 fn first_fields(start: &[u8]) -> Fields<'_> {
-    let mut fields = Fields::new();
-    // The error for any other value would contain a copy of it, and it may be an encryption key.
-    if start.trim_ascii_start().starts_with(b"{") {
-        let mut reader = serde_json::Deserializer::from_slice(start);
-        // This fails where the line is cut off or invalid.
-        let _ = reader.deserialize_map(FirstFields(&mut fields));
-    }
-    fields
+    // A number at the end may have been cut off.
+    let is_in_number = |byte: &u8| byte.is_ascii_digit() || b"+-.eE".contains(byte);
+    let end = start.iter().rposition(|byte| !is_in_number(byte)).map_or(0, |last| last + 1);
+    read_fields(&start[..end]).0
 }
 
 fn object(bytes: &[u8]) -> Result<Fields<'_>, ReplyError> {
     let no_object = |why: &dyn Display| bad(format!("the line is not a JSON object: {why}"));
-    // For valid JSON of another type, the error would show the value. A string may be an encryption
-    // key.
-    if bytes.trim_ascii_start().starts_with(b"\"") {
-        return Err(no_object(&"it is a string"));
-    }
-    let mut fields = Fields::new();
-    let mut reader = serde_json::Deserializer::from_slice(bytes);
-    match reader.deserialize_map(FirstFields(&mut fields)).and_then(|()| reader.end()) {
-        Ok(()) => Ok(fields),
-        Err(_) if fields.len() > MAX_FIELDS => {
+    match read_fields(bytes) {
+        (fields, Ok(())) => Ok(fields),
+        (fields, _) if fields.len() > MAX_FIELDS => {
             Err(bad(format!("the line has over {MAX_FIELDS} fields; remove the unknown ones")))
         }
-        Err(error) if error.is_data() => Err(no_object(&"it is another type")),
-        Err(error) => Err(no_object(&error)),
+        _ if is_string(bytes) => Err(no_object(&"it is a string")),
+        (_, Err(error)) if error.is_data() => Err(no_object(&"it is another type")),
+        (_, Err(error)) => Err(no_object(&error)),
     }
+}
+
+/// Collects the fields of an object up to the first error, or until there are too many.
+fn read_fields(bytes: &[u8]) -> (Fields<'_>, serde_json::Result<()>) {
+    let mut fields = Fields::new();
+    // The parser would keep a copy of a string, which may be an encryption key.
+    let bytes = if is_string(bytes) { &[] } else { bytes };
+    let read = json::read_fields(serde_json::Deserializer::from_slice(bytes), |key, value| {
+        fields.insert(json::name_in(key).into_owned(), value);
+        if fields.len() > MAX_FIELDS { Err("too many fields".to_owned()) } else { Ok(()) }
+    });
+    (fields, read)
+}
+
+fn is_string(bytes: &[u8]) -> bool {
+    bytes.trim_ascii_start().starts_with(b"\"")
 }
 
 fn bad(text: impl Into<String>) -> ReplyError {
     ReplyError::new("bad_request", text)
-}
-
-/// Collects the fields of an object up to the first error, or until there are too many.
-struct FirstFields<'a, 'f>(&'f mut Fields<'a>);
-
-impl<'a> Visitor<'a> for FirstFields<'a, '_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<M: MapAccess<'a>>(self, mut map: M) -> Result<(), M::Error> {
-        let mut next = map.next_key()?;
-        while let Some(name) = next {
-            let value = map.next_value()?;
-            // A number may have been cut off, unless something follows it.
-            next = map.next_key()?;
-            self.0.insert(name, value);
-            if self.0.len() > MAX_FIELDS {
-                return Err(de::Error::custom("too many fields"));
-            }
-        }
-        Ok(())
-    }
 }

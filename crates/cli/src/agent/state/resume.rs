@@ -153,7 +153,7 @@ impl KnownView {
                     self.entries.remove(&place);
                     let earlier = json_text::field(&known, "value").unwrap_or("null");
                     let value = serde_json::to_string(entry.value()).unwrap_or_default();
-                    if !json_text::is_copy(earlier, &value, is_same_number) {
+                    if !grapevine_service::json::is_same(earlier, &value, is_same_number) {
                         changes.push(Change::Updated(entry));
                     }
                 }
