@@ -15,7 +15,7 @@ use crate::config::{ServiceConfig, config};
 use crate::pattern::Pattern;
 use crate::routes::Own;
 use crate::runtime::Runtime;
-use crate::sync::{Receiver, after, never, select};
+use crate::sync::{Receiver, after, never, select_biased};
 use crate::work::Phase;
 
 /// How long after the join an application has to add its actions, before its pins are checked.
@@ -171,8 +171,7 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
     let routes = &runtime.routes;
     routes.refresh_all();
     loop {
-        let event = select! {
-            recv(events.readable()) -> _ => events.try_recv(),
+        let event = select_biased! {
             recv(runtime.ended) -> _ => return,
             recv(routes.has_news) -> _ => {
                 if node.ensure_running().is_err() {
@@ -193,6 +192,9 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
                 runtime.warn_of_empty_pins();
                 continue;
             }
+            recv(events.readable()) -> _ => events.try_recv(),
+            // This comes last, because it tells a call that nothing else is pending.
+            send(runtime.caught_up.0, ()) -> _ => continue,
         };
         // If this node's address changes, we see an update to its own entry.
         let me = node.addr();

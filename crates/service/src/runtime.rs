@@ -28,6 +28,9 @@ use crate::stats::Counters;
 use crate::sync::{self, AtomicBool, Ordering, Receiver, Sender, bounded};
 use crate::work::{Phase, Work};
 
+/// Bounds the wait for a thread that is stuck, such as in the application's logger.
+const CATCH_UP_TIME: Duration = Duration::from_millis(250);
+
 pub(crate) struct Runtime {
     pub(super) node: Node,
     /// The reserved key under which the actions are published. `None` if the service does not
@@ -68,6 +71,8 @@ pub(crate) struct Runtime {
     /// Dropped when the service is closed. No value is sent.
     open: Mutex<Option<Sender<()>>>,
     pub(super) ended: Receiver<()>,
+    /// The thread that updates the directory sends on this whenever it has nothing to do.
+    pub(super) caught_up: (Sender<()>, Receiver<()>),
     started: Instant,
     /// The same moment in milliseconds since 1970, so that the wall clock is read only once.
     started_ms: u64,
@@ -115,6 +120,7 @@ impl Runtime {
             listing: Mutex::default(),
             open: Mutex::new(Some(open)),
             ended,
+            caught_up: bounded(0),
             started,
             started_ms,
         };
@@ -162,6 +168,15 @@ impl Runtime {
             self.joined.store(true, Ordering::SeqCst);
         }
         Ok(())
+    }
+
+    /// Waits until the directory has every action that the node has received. An application may
+    /// already have seen a key that was set after the action was offered.
+    pub(super) fn catch_up(&self, deadline: Instant) {
+        if !self.directory.is_closed() {
+            let time_left = deadline.saturating_duration_since(sync::now());
+            let _ = self.caught_up.1.recv_timeout(CATCH_UP_TIME.min(time_left / 2));
+        }
     }
 
     pub(super) fn why_not_joined(&self) -> Option<Error> {

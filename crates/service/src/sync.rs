@@ -6,7 +6,7 @@ pub(crate) use std::sync::atomic::{AtomicBool, Ordering};
 pub(crate) use std::thread;
 use std::time::Instant;
 
-pub(crate) use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
+pub(crate) use crossbeam_channel::{Receiver, Sender, after, bounded, never, select_biased};
 pub(crate) use grapevine_cluster::support::{unpredictable, wall_clock};
 // Only for the list of subscribers, which the library defines.
 pub(crate) use parking_lot::Mutex;

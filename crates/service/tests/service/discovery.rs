@@ -361,3 +361,20 @@ fn services_find_each_other_over_ipv6() {
         until("it is gone", || caller.services().is_empty());
     }
 }
+
+#[test]
+fn action_can_be_called_as_soon_as_a_later_key_is_seen() {
+    let _others = with_others();
+    let (caller, provider) = caller_and_provider(server());
+    caller.wait_joined(LONG).unwrap();
+    let watch = caller.node().watch("ready/");
+    for number in 0..200 {
+        let pattern = format!("job:{number}");
+        echo(&provider, &pattern, "it");
+        provider.node().set(&format!("ready/{number}"), true).unwrap();
+        watch.recv_timeout(LONG).unwrap();
+        caller.act::<Value>(&*pattern).unwrap();
+        // A list that is too long for a datagram may arrive after later keys.
+        provider.remove(&*pattern).unwrap();
+    }
+}
