@@ -3,19 +3,21 @@
 import asyncio
 import contextlib
 import json
+import re
 import socket
 import time
 from dataclasses import dataclass
 
-# The requests that have an effect, and where each one carries its name in a script.
+# The requests that a script can make, and where each one carries its name.
 NAME_OF = {
     "act": lambda request: request.get("data", {}).get("name") or request["message"]["name"],
     "publish": lambda request: request["value"],
     "shared_set": lambda request: request["key"].removeprefix("keys/"),
     "shared_delete": lambda request: request["key"].removeprefix("keys/"),
-    "retire": lambda request: request["pattern"].split("name:")[1],
+    "retire": lambda request: re.search(r"name\W+(\w+)", str(request["pattern"]))[1],
+    "shared_watch": lambda request: "watch",
+    "subscribe": lambda request: "subscribe",
 }
-STREAMS = {"shared_watch": "watch", "subscribe": "subscribe"}
 
 
 def now_ms():
@@ -38,9 +40,7 @@ class Relay:
     def __init__(self, path, agent_path):
         self.path = path
         self.sent = []
-        # The kinds of stream that the client has asked the current agent for.
-        self.streams = set()
-        # Runs in place of `forward` for the next request that has an effect.
+        # Gets the name of the script's next request, and a function that passes the request on.
         self.trap = None
         self.drops_replies = False
         self._agent_path = agent_path
@@ -48,7 +48,6 @@ class Relay:
 
     async def open(self):
         self.drops_replies = False
-        self.streams.clear()
         self._server = await asyncio.start_unix_server(self._connect, self.path)
 
     def close(self):
@@ -61,6 +60,8 @@ class Relay:
             agent = await connect(self._agent_path)
             unanswered = {}
             requests = asyncio.create_task(self._pass_requests(from_client, agent, unanswered))
+            # The event loop prints an exception that a callback raises.
+            requests.add_done_callback(lambda task: task.cancelled() or task.result())
             try:
                 await self._pass_replies(agent, to_client, unanswered)
             finally:
@@ -73,8 +74,6 @@ class Relay:
         with contextlib.suppress(OSError):
             async for line in from_client:
                 request = json.loads(line)
-                if request["do"] in STREAMS:
-                    self.streams.add(STREAMS[request["do"]])
                 if request["do"] in NAME_OF:
                     sent = Sent(NAME_OF[request["do"]](request), request, now_ms())
                     unanswered[request.get("id")] = sent

@@ -58,7 +58,20 @@ async def _(world, who):
 
 @step(r"agent (dies|stops)")
 async def _(world, how):
-    await world.end_agent(signal.SIGKILL if how == "dies" else signal.SIGTERM)
+    world.signal_agent(signal.SIGKILL if how == "dies" else signal.SIGTERM)
+    await world.await_exit()
+
+
+@step(r"agent begins to stop")
+async def _(world):
+    world.signal_agent(signal.SIGTERM)
+    while (await world.to_agent.request("health"))["ready"]:
+        await asyncio.sleep(0.02)
+
+
+@step(r"agent has stopped")
+async def _(world):
+    await world.await_exit()
 
 
 @step(r"agent (hangs|dies|stops) (before|after) (.+)")
@@ -84,6 +97,7 @@ async def _(world, how, when, request):
 @step(r"peer (holds|answers) calls")
 async def _(world, how):
     world.holds_calls = how == "holds"
+    world.answer_calls()
 
 
 @step(r"peer sets (\w+)(?: to (\w+))?")
@@ -131,15 +145,16 @@ async def _(world, do, name, words):
     world.ask(request)
 
 
-@step(r"(watch|subscribe)")
-async def _(world, do):
-    world.ask({"do": do, "name": do})
-    await perform(world, f"{do} resumes")
+@step(r"watch")
+async def _(world):
+    world.ask({"do": "watch", "name": "watch"})
+    await until(lambda: sendings(world, "watch"))
 
 
-@step(r"(watch|subscribe) resumes")
-async def _(world, do):
-    await until(lambda: do in world.relay.streams)
+@step(r"subscribe")
+async def _(world):
+    world.ask({"do": "subscribe", "name": "subscribe"})
+    await until(lambda: any(sent.is_settled for sent in sendings(world, "subscribe")))
 
 
 # What must follow
@@ -154,9 +169,8 @@ async def _(world, name):
 @step(r"(\w+) fails with (\w+), (not run|may have run)")
 async def _(world, name, code, flag):
     outcome = await outcome_of(world, name)
-    assert (outcome.get("code"), outcome.get("not_run")) == (code, flag == "not run"), describe(
-        outcome
-    )
+    expected = (code, flag == "not run")
+    assert (outcome.get("code"), outcome.get("not_run")) == expected, describe(outcome)
 
 
 @step(r"(\w+) took at least (\d+)s")
@@ -170,6 +184,11 @@ async def _(world, name, who):
     await until(lambda: sendings(world, name))
     while who == "peer" and not await world.runs(name):
         await asyncio.sleep(0.02)
+
+
+@step(r"watch resumes")
+async def _(world):
+    await until(lambda: len(sendings(world, "watch")) > 1)
 
 
 @step(r"(\w+) (never ran|ran once|ran twice)")

@@ -1,4 +1,4 @@
-"""The processes of one script: the agent, a peer that observes what really happens, and a client."""
+"""The processes of one script: a client, its agent, and a peer that sees what really happens."""
 
 import asyncio
 import contextlib
@@ -10,6 +10,7 @@ import socket
 import sys
 import time
 from pathlib import Path
+from subprocess import DEVNULL, PIPE
 
 from relay import Relay, now_ms
 
@@ -82,6 +83,7 @@ class World:
         # The names of the calls and messages that have reached the peer.
         self.arrivals = []
         self.holds_calls = False
+        self._held_calls = []
         self._address = "127.0.0.1:0"
         self._seed = None
         self._log = open(f"{directory}/log", "w")
@@ -106,9 +108,11 @@ class World:
         await self.to_agent.request("wait_joined", timeout_ms=STEP_TIME * 1000)
         await self.to_agent.request("wait_for", message="cmd:work", timeout_ms=STEP_TIME * 1000)
 
-    async def end_agent(self, how):
+    def signal_agent(self, how):
         self.relay.close()
         self.agent.send_signal(how)
+
+    async def await_exit(self):
         await self.agent.wait()
         # The next agent takes this one's place, so no other script may be assigned its port.
         host, port = self._address.split(":")
@@ -117,7 +121,7 @@ class World:
 
     async def start_client(self, patience):
         self.driver = await self._spawn(
-            *COMMANDS[self.client], self.relay.path, str(patience), stdin=-1, stdout=-1
+            *COMMANDS[self.client], self.relay.path, str(patience), stdin=PIPE, stdout=PIPE
         )
         assert await self.driver.stdout.readline(), "the client could not attach"
         self._resources.callback(asyncio.create_task(self._read_driver()).cancel)
@@ -125,6 +129,10 @@ class World:
     def ask(self, request):
         self.asked[request["name"]] = {**request, "at_ms": now_ms()}
         self.driver.stdin.write(json.dumps(request).encode() + b"\n")
+
+    def answer_calls(self):
+        while self._held_calls and not self.holds_calls:
+            self.to_peer.send("reply", call=self._held_calls.pop(), result={})
 
     async def runs(self, name):
         """How often a request has taken effect at the peer so far."""
@@ -138,7 +146,7 @@ class World:
         return sum(change["writer"] == "agent" for change in history["changes"])
 
     async def settle(self):
-        """Waits until whatever the agent has been sent, and is ever going to run, is at the peer."""
+        """Waits until every request that is ever going to run has reached the peer."""
         await until(lambda: all(sent.is_settled for sent in self.relay.sent))
         mark = f"mark {time.monotonic()}"
         await self.to_agent.request("shared_set", key="mark", value=mark, wait=True)
@@ -157,7 +165,7 @@ class World:
             await process.wait()
         self._log.close()
 
-    async def _spawn(self, *command, stdin=asyncio.subprocess.DEVNULL, stdout=None):
+    async def _spawn(self, *command, stdin=DEVNULL, stdout=None):
         process = await asyncio.create_subprocess_exec(
             *command, stdin=stdin, stdout=stdout or self._log, stderr=self._log, process_group=0
         )
@@ -167,7 +175,8 @@ class World:
     async def _start(self, name, *options):
         control = f"{self.directory}/{name}"
         identity = [f"--name={name}", f"--control={control}"]
-        process = await self._spawn(os.environ["GRAPEVINE"], "agent", *identity, *SETTINGS, *options)
+        program = os.environ["GRAPEVINE"]
+        process = await self._spawn(program, "agent", *identity, *SETTINGS, *options)
         while True:
             assert process.returncode is None, f"the {name} could not start"
             with contextlib.suppress(OSError):
@@ -181,8 +190,8 @@ class World:
             self.arrivals.append(event["value"])
         elif event["event"] == "call":
             self.arrivals.append(event["message"]["name"])
-            if not self.holds_calls:
-                self.to_peer.send("reply", call=event["call"], result={})
+            self._held_calls.append(event["call"])
+            self.answer_calls()
 
     async def _read_driver(self):
         async for line in self.driver.stdout:
