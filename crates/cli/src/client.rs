@@ -6,23 +6,27 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use grapevine_cluster::support::unless_closed;
 use grapevine_service::json;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 use crate::failure::Failure;
 use crate::json_text::{self, Object};
 use crate::lines::{Line, Lines, has_hung_up};
 use crate::place;
+use crate::protocol::ReplyError;
 
 /// How long to wait for a reply. An agent usually replies within milliseconds, but while it is
 /// joining, it holds a request for up to 10 s.
 const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long the agent gets to report the timeout of a call or a message by itself.
+const REPLY_TIME: Duration = Duration::from_secs(2);
 
 /// The maximum reply size. Any single value fits, even at 16 MiB and eight times that as JSON, so
 /// no value can end a stream. A `find` in a large cluster can exceed the limit.
@@ -67,10 +71,10 @@ impl Client {
         let failed = |error: io::Error| {
             Failure::Failed(format!("cannot talk to the agent at {}: {error}", path.display()))
         };
-        unless_closed(stream.set_read_timeout(Some(TIMEOUT))).map_err(failed)?;
-        unless_closed(stream.set_write_timeout(Some(TIMEOUT))).map_err(failed)?;
         let lines = Lines::new(stream.try_clone().map_err(failed)?, MAX_REPLY_BYTES);
-        Ok(Client { path, stream, lines })
+        let mut client = Client { path, stream, lines };
+        client.set_timeout(Some(TIMEOUT))?;
+        Ok(client)
     }
 
     /// Sends a request, and returns the reply's fields without the ID. An error reply becomes a
@@ -89,6 +93,31 @@ impl Client {
             }
         }
         self.exchange_text(&(request + "}\n"))
+    }
+
+    /// Like `exchange`, for a call or a message, which may take effect even without a reply. If
+    /// the agent is silent for `wait`, the reply is an error with the code `overdue`.
+    pub fn exchange_once(
+        &mut self,
+        name: &str,
+        fields: &[(&str, Field)],
+        wait: Duration,
+        overdue: &'static str,
+    ) -> Result<Object, Failure> {
+        self.set_timeout(Some(wait.saturating_add(REPLY_TIME)))?;
+        let start = Instant::now();
+        self.exchange(name, fields).or_else(|failure| {
+            let code = if self.has_ended() {
+                "connection_lost"
+            } else if start.elapsed() > wait {
+                overdue
+            } else {
+                return Err(failure);
+            };
+            let problem = failure.text().unwrap_or_default();
+            let text = format!("the request may have taken effect: {problem}");
+            Ok(error_reply(&ReplyError::new(code, text)))
+        })
     }
 
     /// Like `exchange`, for a request that is already a line.
@@ -147,14 +176,19 @@ impl Client {
         self.lines.has_buffered_line()
     }
 
-    /// Removes the read timeout.
+    /// Waits for the agent however long it takes.
     pub fn remove_timeout(&mut self) -> Result<(), Failure> {
-        unless_closed(self.stream.set_read_timeout(None)).map_err(|error| self.broken(&error))
+        self.set_timeout(None)
     }
 
-    /// Extends the read timeout.
+    /// Extends the timeout.
     pub fn allow(&mut self, time: Duration) -> Result<(), Failure> {
-        unless_closed(self.stream.set_read_timeout(TIMEOUT.checked_add(time)))
+        self.set_timeout(TIMEOUT.checked_add(time))
+    }
+
+    fn set_timeout(&mut self, time: Option<Duration>) -> Result<(), Failure> {
+        unless_closed(self.stream.set_read_timeout(time))
+            .and_then(|()| unless_closed(self.stream.set_write_timeout(time)))
             .map_err(|error| self.broken(&error))
     }
 
@@ -216,9 +250,15 @@ pub fn accepted(reply: Object) -> Result<Object, Failure> {
     }
 }
 
-/// Whether the reply to `health` lists a feature.
-pub fn has_feature(health: &Object, feature: &str) -> bool {
-    health.items("features").filter_map(json_text::string).any(|it| it == feature)
+/// The reply that an agent would send for this error.
+pub fn error_reply(error: &ReplyError) -> Object {
+    json!({"error": error}).into()
+}
+
+/// The reply for a call or a message that never reached an agent.
+pub fn unsent_reply(failure: &Failure) -> Object {
+    let error = ReplyError::new("no_agent", failure.text().unwrap_or_default());
+    error_reply(&ReplyError { not_run: true, ..error })
 }
 
 /// Reads one field of a reply.

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use grapevine_embed::whole_milliseconds;
 
-use super::services::{deadline_field, write_route};
 use super::shared_write::{signed, user_name};
+use super::write::{self, ROUTE_TIMEOUT};
 use super::{nothing, print};
 use crate::args::ClientArgs;
 use crate::client::{Client, Field, refused_or_too_old};
@@ -35,13 +35,12 @@ pub fn drain(
     let signature = signed(&user_name(), text).map_err(|error| Failure::Failed(error.message))?;
     let mut client = Client::connect(args.agent.control.as_deref())?;
     let before = service_keys(&mut client)?;
-    let fields = [
+    let fields = vec![
         ("peer", member.into()),
         ("note", signature.into()),
         ("ttl_ms", ttl.map(whole_milliseconds).into()),
-        deadline_field(),
     ];
-    let mut reply = write_route(&mut client, "drain_member", &fields)?;
+    let mut reply = write::run(&args.agent, ROUTE_TIMEOUT, |it| it.write("drain_member", fields));
     let Some(name) = reply.text("name") else {
         return print(args, reply, refused_or_too_old, nothing);
     };
@@ -60,9 +59,9 @@ pub fn drain(
 }
 
 pub fn undrain(member: &str, args: &ClientArgs) -> Result<(), Failure> {
-    let mut client = Client::connect(args.agent.control.as_deref())?;
-    let fields = [("peer", member.into()), deadline_field()];
-    print(args, write_route(&mut client, "undrain_member", &fields)?, refused_or_too_old, |reply| {
+    let fields = vec![("peer", member.into())];
+    let reply = write::run(&args.agent, ROUTE_TIMEOUT, |it| it.write("undrain_member", fields));
+    print(args, reply, refused_or_too_old, |reply| {
         vec![printable(&format!("{} is not drained", reply.text("name").unwrap_or_default()))]
     })
 }

@@ -17,6 +17,7 @@ mod shared_write;
 mod streams;
 mod values;
 mod withheld;
+mod write;
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, IsTerminal, Write};
@@ -28,7 +29,7 @@ use anstream::{AutoStream, ColorChoice};
 use serde_json::Value;
 
 use crate::args::{self, ClientArgs, Command, GetArgs, WatchArgs};
-use crate::client::{Client, Field, refused};
+use crate::client::{Client, Field, refused, unsent_reply};
 use crate::failure::{DROPPED_WORK, Failure};
 use crate::json_text::{self, Object};
 use crate::logging::note;
@@ -44,6 +45,9 @@ use streams::Stream;
 /// The size at which a list of entries is split into several requests. It is small, because the
 /// agent buffers a request for each client.
 const PART_BYTES: usize = 32 << 10;
+
+/// How long an agent lets a message wait for the join, or for room.
+const PUBLISH_TIME: Duration = Duration::from_secs(10);
 
 const STILL_JOINING: &str = "the agent is still joining, so members may be missing; run \
                              `grapevine wait-joined` to wait for it or to see what is holding it \
@@ -89,12 +93,9 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Events(args) => streams::print(Stream::Events, &args),
         Command::Watch { args, linger } => watch(MemberView::new(linger)?, &args),
         Command::Shared(command) => shared::run(command),
-        Command::Publish { topic, value, client } => show(
-            &client,
-            "publish",
-            &[("topic", topic.into()), ("value", values::read(value, client.json)?)],
-            nothing,
-        ),
+        Command::Publish { topic, value, client } => {
+            publish(topic, values::read(value, client.json)?, &client)
+        }
         Command::Subscribe { topic, client } => {
             streams::print(Stream::Messages { topic: &topic }, &client)
         }
@@ -196,6 +197,15 @@ fn update(set: &[String], delete: Vec<String>, args: &ClientArgs) -> Result<(), 
     for key in &delete {
         scope::warn_if_shared(&mut client, key, "delete");
     }
+    print(args, reply, refused, nothing)
+}
+
+fn publish(topic: String, value: Field, args: &ClientArgs) -> Result<(), Failure> {
+    let fields = [("topic", topic.into()), ("value", value)];
+    let reply = match Client::connect(args.agent.control.as_deref()) {
+        Ok(mut client) => client.exchange_once("publish", &fields, PUBLISH_TIME, "no_agent")?,
+        Err(failure) => unsent_reply(&failure),
+    };
     print(args, reply, refused, nothing)
 }
 

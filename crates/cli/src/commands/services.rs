@@ -6,20 +6,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use grapevine_service::{self as service, CallMessage, Pattern, json};
 use serde_json::{Map, Value};
 
-use super::shared_write::error_reply;
+use super::write::{self, ROUTE_TIMEOUT};
 use super::{aligned, heading, json_of, nothing, print, service_stats};
 use crate::args::{ActArgs, CallArgs, ClientArgs};
-use crate::client::{Client, Field, has_feature, refused, refused_or_too_old};
+use crate::client::{Client, Field, error_reply, refused, unsent_reply};
 use crate::failure::Failure;
 use crate::json_text::{self, Object};
 use crate::plain::{printable, printable_json};
-use crate::protocol::{ROUTES, ReplyError};
+use crate::protocol::ReplyError;
 use crate::table::Cell;
-use grapevine_embed::{unix_milliseconds, whole_milliseconds};
-
-/// How late an agent may start a retirement or a drain. This covers its wait for the join, and ends before the
-/// command gives up.
-const WRITE_DEADLINE: Duration = Duration::from_secs(12);
+use grapevine_embed::whole_milliseconds;
 
 /// Lists the actions, and the agent's calls to each.
 pub fn list(args: &ClientArgs) -> Result<(), Failure> {
@@ -85,33 +81,14 @@ fn table(reply: &Object) -> Vec<String> {
 pub fn retire(pattern: &str, args: &ClientArgs) -> Result<(), Failure> {
     let pattern =
         Pattern::from_typed(pattern).map_err(|error| Failure::Usage(error.to_string()))?;
-    let mut client = Client::connect(args.agent.control.as_deref())?;
-    let mut fields = vec![("pattern", pattern.to_string().into())];
-    if has_feature(&client.request("health", &[])?, ROUTES) {
-        fields.push(deadline_field());
-    }
-    let mut reply = write_route(&mut client, "retire", &fields)?;
-    // An older agent reports an unknown pattern as a success.
+    let fields = vec![("pattern", pattern.to_string().into())];
+    let mut reply = write::run(&args.agent, ROUTE_TIMEOUT, |it| it.write("retire", fields));
+    // An agent of fe75a81b reports an unknown pattern as a success.
     if reply.get("known") == false {
         let error = grapevine_cluster::Error::unknown_pattern(pattern.to_string(), Vec::new());
         reply = error_reply(&ReplyError::from(error));
     }
-    print(args, reply, refused_or_too_old, nothing)
-}
-
-/// Keeps a paused agent from making a write after the command has given up.
-pub fn deadline_field() -> (&'static str, Field) {
-    ("deadline_ms", unix_milliseconds(SystemTime::now() + WRITE_DEADLINE).into())
-}
-
-/// Sends a request with a [`deadline_field`]. The usual timeout is left for the confirmation.
-pub fn write_route(
-    client: &mut Client,
-    name: &str,
-    fields: &[(&str, Field)],
-) -> Result<Object, Failure> {
-    client.allow(WRITE_DEADLINE)?;
-    client.exchange(name, fields)
+    print(args, reply, refused, nothing)
 }
 
 /// Calls an action, and prints its result.
@@ -157,28 +134,29 @@ fn call(
     options: &[(&'static str, Field)],
 ) -> Result<Object, Failure> {
     let (message, content) = message_fields(&args.pattern, args.message.as_deref())?;
-    let timeout = args.timeout.into_iter().chain(message.timeout()).min();
-    // The clock keeps running even while a busy or suspended agent hasn't read the request.
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let deadline = timeout.map(|timeout| now.saturating_add(timeout));
-    let mut client = Client::connect(args.client.agent.control.as_deref())?;
-    let wait = match timeout {
-        Some(timeout) => timeout,
-        None => default_timeout(&mut client)?,
+    let custom = args.custom.as_deref().map(|custom| object("--custom", custom)).transpose()?;
+    let start = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let connection =
+        Client::connect(args.client.agent.control.as_deref()).and_then(|mut client| {
+            let own = args.timeout.into_iter().chain(message.timeout()).min();
+            let timeout = own.map_or_else(|| default_timeout(&mut client), Ok)?;
+            Ok((client, timeout))
+        });
+    let (mut client, timeout) = match connection {
+        Ok(connection) => connection,
+        Err(failure) => return Ok(unsent_reply(&failure)),
     };
-    client.allow(wait)?;
     let fields = [
         ("timeout_ms", args.timeout.map(whole_milliseconds).into()),
-        ("deadline_ms", deadline.map(whole_milliseconds).into()),
-        (
-            "custom",
-            args.custom.as_deref().map(|custom| object("--custom", custom)).transpose()?.into(),
-        ),
+        // The clock keeps running even while a busy or suspended agent hasn't read the request.
+        ("deadline_ms", whole_milliseconds(start.saturating_add(timeout)).into()),
+        ("custom", custom.into()),
         ("for_call", args.call.into()),
         ("prior", args.prior.into()),
         ("detached", args.detached.into()),
     ];
-    client.exchange(request, &[&content[..], &fields, options].concat())
+    let fields = [&content[..], &fields, options].concat();
+    client.exchange_once(request, &fields, timeout, "action_timeout")
 }
 
 type MessageFields = [(&'static str, Field); 2];
@@ -213,6 +191,9 @@ pub fn failure(error: &Object) -> Failure {
     let shown = error_text(error);
     if error.get("code") == "invalid_message" {
         Failure::Usage(shown)
+    } else if error.get("code") == "no_agent" && error.get("not_run") == true {
+        // Every command reports a missing agent in the same words.
+        refused(error)
     } else {
         Failure::Failed(shown)
     }

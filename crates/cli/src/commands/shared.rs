@@ -11,14 +11,15 @@ use grapevine_embed::{unix_milliseconds, whole_milliseconds};
 
 use super::discovery::shared_view::SharedView;
 use super::scope::{Scope, is_missing};
-use super::shared_write::{self, Condition, Writer, error_reply, failure_of};
+use super::shared_write::{self, failure_of};
 use super::values::Refusal;
+use super::write::Writer;
 use super::{
     PART_BYTES, aligned, backup, escaped, history, note, nothing, print, table_text, values, watch,
     withheld,
 };
 use crate::args::{ClientArgs, ControlArgs, SharedCommand, SharedWriteArgs, ValueArgs};
-use crate::client::{Client, Field, field_of, refused};
+use crate::client::{Client, Field, error_reply, field_of, refused};
 use crate::failure::Failure;
 use crate::input;
 use crate::json_text::Object;
@@ -36,9 +37,9 @@ pub fn run(command: SharedCommand) -> Result<(), Failure> {
     match command {
         SharedCommand::Set { key, value, ttl, if_version, if_absent, args } => {
             let condition = if if_absent {
-                Some(Condition::Absent)
+                ("if_absent", true.into())
             } else {
-                if_version.map(Condition::Version)
+                ("if_version", if_version.into())
             };
             set(key, &value, ttl, condition, &args)
         }
@@ -62,7 +63,7 @@ fn set(
     key: String,
     value: &ValueArgs,
     ttl: Option<Duration>,
-    condition: Option<Condition>,
+    condition: (&'static str, Field),
     args: &SharedWriteArgs,
 ) -> Result<(), Failure> {
     values::check_is_one_entry(&key, value)?;
@@ -71,25 +72,28 @@ fn set(
         Err(Refusal::TooLarge(error)) => return refuse(args, error),
         Err(Refusal::Other(failure)) => return refuse_input(args, failure),
     };
-    let fields =
-        vec![("key", key.into()), ("value", value), ("ttl_ms", ttl.map(whole_milliseconds).into())];
-    let reply = shared_write::run(args, condition, |writer| writer.write("shared_set", fields));
+    let reply = shared_write::run(args, move |writer, mut fields| {
+        let ttl = ("ttl_ms", ttl.map(whole_milliseconds).into());
+        fields.extend([("key", key.into()), ("value", value), ttl, condition]);
+        writer.write("shared_set", fields)
+    });
     print(&args.client, reply, failure_of, nothing)
 }
 
 fn delete(key: String, if_version: Option<String>, args: &SharedWriteArgs) -> Result<(), Failure> {
-    // With a condition, a missing key is a conflict.
-    let explains_missing_key = if_version.is_none();
-    let reply = shared_write::run(args, if_version.map(Condition::Version), move |writer| {
-        let fields = [("key", key.as_str().into()), writer.timeout_field()];
-        if explains_missing_key
-            && is_missing(&writer.client.exchange("shared_get", &fields)?)
+    let reply = shared_write::run(args, move |writer, mut fields| {
+        let timeout_ms = whole_milliseconds(writer.time_left());
+        let read = [("key", key.as_str().into()), ("timeout_ms", timeout_ms.into())];
+        // With a condition, a missing key is a conflict.
+        if if_version.is_none()
+            && is_missing(&writer.client.exchange("shared_get", &read)?)
             && let Some(refusal) = Scope::Shared.explain_delete(&mut writer.client, &key)
         {
             return Ok(refusal);
         }
         // Delete even a missing key, because an earlier write may still be on its way.
-        writer.write("shared_delete", vec![("key", key.into())])
+        fields.extend([("key", key.into()), ("if_version", if_version.into())]);
+        writer.write("shared_delete", fields)
     });
     print(&args.client, reply, failure_of, nothing)
 }
@@ -107,13 +111,14 @@ fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
         note(&format!("ignoring the keys under {ROUTES_PREFIX}, which could undo a retirement"));
     }
     let count = entries.len();
-    let mut reply = shared_write::run(args, None, |writer| {
-        if let Some((len, place)) = largest_by_hand.filter(|(len, _)| *len > writer.value_limit) {
-            let error = value_too_large(len, writer.value_limit);
+    let mut reply = shared_write::run(args, |writer, fields| {
+        let limit = writer.health.get("value_bytes").as_u64().map_or(usize::MAX, |it| it as usize);
+        if let Some((len, place)) = largest_by_hand.filter(|(len, _)| *len > limit) {
+            let error = value_too_large(len, limit);
             let text = format!("nothing was imported: {place}{error}");
-            return Ok(shared_write::error_reply(&ReplyError::new(error.code(), text)));
+            return Ok(error_reply(&ReplyError::new(error.code(), text)));
         }
-        send_entries(writer, entries)
+        send_entries(writer, entries, fields)
     });
     if !reply.has("error") {
         reply.insert("imported", count.to_string());
@@ -135,13 +140,16 @@ fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
     print(&args.client, reply, failure, |_| vec![summary])
 }
 
-/// Sends an import in parts, and returns the last reply.
-fn send_entries(writer: &mut Writer, entries: Vec<ImportedEntry>) -> Result<Object, Failure> {
-    let piece_bytes = if writer.has_shared_edits { PIECE_BYTES } else { usize::MAX };
+/// Sends an import in parts, and returns the last reply. `fields` go into the last part.
+fn send_entries(
+    writer: &mut Writer,
+    entries: Vec<ImportedEntry>,
+    mut fields: Vec<(&str, Field)>,
+) -> Result<Object, Failure> {
     let mut offset = 0;
     let mut part = Vec::new();
     let mut part_bytes = 0;
-    for entry in entries.into_iter().flat_map(|entry| pieces(entry, piece_bytes)) {
+    for entry in entries.into_iter().flat_map(pieces) {
         let entry = serde_json::to_string(&entry).map_err(Failure::failed)?;
         if part_bytes + entry.len() > PART_BYTES {
             let fields =
@@ -157,23 +165,24 @@ fn send_entries(writer: &mut Writer, entries: Vec<ImportedEntry>) -> Result<Obje
         part_bytes += entry.len();
         part.push(entry);
     }
-    writer.write("shared_import", vec![("entries", Field::list(&part)), ("offset", offset.into())])
+    fields.extend([("entries", Field::list(&part)), ("offset", offset.into())]);
+    writer.write("shared_import", fields)
 }
 
-/// Splits an entry if its value is longer than this.
-fn pieces(entry: ImportedEntry, max_bytes: usize) -> Vec<ImportedEntry> {
+/// Splits an entry if its value is too long for a line.
+fn pieces(entry: ImportedEntry) -> Vec<ImportedEntry> {
     let bytes = entry.msgpack.0.as_msgpack();
-    if bytes.len() <= max_bytes {
+    if bytes.len() <= PIECE_BYTES {
         return vec![entry];
     }
-    let count = bytes.len().div_ceil(max_bytes);
+    let count = bytes.len().div_ceil(PIECE_BYTES);
     let piece = |(index, piece): (usize, &[u8])| ImportedEntry {
         key: entry.key.clone(),
         msgpack: Encoded(Value::from_msgpack(piece)),
         ttl_ms: entry.ttl_ms,
         continued: index + 1 < count,
     };
-    bytes.chunks(max_bytes).enumerate().map(piece).collect()
+    bytes.chunks(PIECE_BYTES).enumerate().map(piece).collect()
 }
 
 /// Reports a value or a file that cannot be read.
@@ -216,7 +225,7 @@ fn export(prefix: &str, allow_stale: bool, agent: &ControlArgs) -> Result<(), Fa
         return Err(refused(&error));
     }
     let mut entries: Vec<ExportedEntry> = field_of(reply, "entries")?;
-    // An older agent lists them like any other key.
+    // An agent of fe75a81b lists them like any other key.
     entries.retain(|entry| !is_route(&entry.key));
     if entries.is_empty() && !prefix.is_empty() {
         return Err(Failure::Failed(format!(

@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use serde_json::json;
 
 use super::shared::print_entries;
-use super::shared_write::error_reply;
 use super::{note, nothing, print};
 use crate::args::{ClientArgs, DecisionArgs, WithheldArgs, WithheldCommand};
-use crate::client::{Client, field_of, refused, refused_or_too_old};
+use crate::client::{Client, error_reply, field_of, refused, refused_or_too_old};
 use crate::failure::Failure;
 use crate::protocol::ReplyError;
 use crate::protocol::shared::ExportedEntry;

@@ -159,16 +159,10 @@ fn write_without_a_reply_may_have_been_made_but_has_a_deadline() {
 }
 
 #[test]
-fn old_agent_gets_plain_writes_but_none_that_would_lose_a_condition_or_a_note() {
-    let (ended, requests) = beside_mock(&[OLD_HEALTH, r#"{"ok":true}"#], &[]);
-    ended.done();
-    let fields = Vec::from_iter(requests[1].as_object().unwrap().keys());
-    assert_eq!(fields, ["do", "key", "value", "wait", "timeout_ms"]);
-    for option in ["--if-absent", "--if-version=", "--note=why"] {
-        let (ended, requests) = beside_mock(&[OLD_HEALTH], &[option, "--json"]);
-        assert_unwritten("bad_request", &reply_of(&ended));
-        assert!(ended.err.contains("upgrade") && requests.len() == 1, "{ended:?}");
-    }
+fn agent_that_would_ignore_the_deadline_gets_no_write() {
+    let (ended, requests) = beside_mock(&[OLD_HEALTH], &["--json"]);
+    assert_unwritten("bad_request", &reply_of(&ended));
+    assert!(ended.err.contains("upgrade") && requests.len() == 1, "{ended:?}");
 }
 
 #[test]

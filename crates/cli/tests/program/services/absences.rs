@@ -192,14 +192,16 @@ fn pattern_that_an_older_agent_does_not_know_is_an_error() {
         let mut last_request = Value::Null;
         for line in BufReader::new(client.try_clone().unwrap()).lines() {
             last_request = line.unwrap().parse().unwrap();
-            writeln!(client, r#"{{"ok":true,"known":false}}"#).unwrap();
+            writeln!(client, r#"{{"ok":true,"known":false,"features":["shared_edits"]}}"#).unwrap();
         }
         last_request
     });
     let ended = run(&["retire", DRY, "--json", "--control", control.to_str().unwrap()]);
     assert_eq!(ended.status, Some(1));
     refusal("unknown_pattern", &serde_json::from_slice(&ended.out).unwrap());
-    assert_eq!(older.join().unwrap(), json!({"do": "retire", "pattern": DRY}));
+    let request = older.join().unwrap();
+    assert_eq!(request["pattern"], DRY);
+    assert_eq!(request.get("deadline_ms"), None);
 }
 
 /// Starts an agent that serves `cmd:purge`, and has recorded [`DRY`] before its worker went.
