@@ -6,7 +6,8 @@ const assert = require('node:assert/strict')
 const { symlinkSync, unlinkSync } = require('node:fs')
 const { join } = require('node:path')
 const { test } = require('node:test')
-const { Agent, connectAgent } = require('../agent')
+const { Agent } = require('../agent')
+const { connectAgent } = require('../transport')
 const { attach, folder, startAgent } = require('./support')
 
 const CLIENTS = 6
