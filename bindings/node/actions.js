@@ -19,9 +19,12 @@ class Actions {
     this.#calls = calls
   }
 
-  /** The actions that are not withdrawn. */
-  get served() {
-    return [...this.#actions.values()].filter(({ isWithdrawn }) => !isWithdrawn)
+  /** Offers the actions to a new agent. `warn(what, error)` gets the refusals. */
+  async restore(agent, warn) {
+    const served = [...this.#actions.values()].filter(({ isWithdrawn }) => !isWithdrawn)
+    const serve = ({ fields, fallback }) =>
+      agent.serve(fields, { fallback }).catch((error) => warn(JSON.stringify(fields), error))
+    await Promise.all(served.map(serve))
   }
 
   add({ id, fields }, handler, { fallback }) {

@@ -20,8 +20,17 @@ class OwnKeys {
     this.#entries.delete(key)
   }
 
-  /** The keys as JSON for `restore`. The keys of one `update` form one item, to stay together. */
-  toRestore({ isLeaving }) {
+  /** Offers the keys to a new agent. `warn(what, error)` gets the refusals. */
+  async restore(agent, warn, options) {
+    const restored = agent.requestInParts('restore', this.#toRestore(options))
+    for (const { failed, dropped } of (await restored.catch((it) => warn('the keys', it))) ?? []) {
+      for (const key of dropped) this.delete(key)
+      for (const { key, error } of failed) warn(`the key ${key}`, error)
+    }
+  }
+
+  /** The keys as JSON. The keys of one `update` form one item, to stay together. */
+  #toRestore({ isLeaving }) {
     const now = performance.now()
     const items = new Map()
     for (const [key, { json, stamp, expiry, announced }] of this.#entries) {
