@@ -17,8 +17,9 @@ const MAX_INTEGER = 2n ** 64n - 1n
 const LONG_INTEGER = /(?<![\d.eE+"-])-?(?:9\d{15}|\d{17,10000})(?![\d.eE])/g
 const LONE_SURROGATE = /\p{Surrogate}/u
 // Stands in for what `JSON.stringify` cannot write. Data with a lone surrogate is refused, so it
-// can't be mistaken for this.
+// can't be mistaken for this. A number follows, because a copy may list its keys in another order.
 const PLACEHOLDER = '\ud800'
+const PLACEHOLDERS = /"\\ud800(\d+)"/g
 // The prototype of copies, in which `__proto__` is an ordinary key. Objects without one are slower.
 const NO_FIELDS = Object.create(null)
 const QUOTE = '"'.charCodeAt(0)
@@ -156,7 +157,7 @@ function revive(parsed, twin) {
 class Check {
   #what
   #isCall
-  // The JSON for each placeholder, in order.
+  // The JSON for each placeholder, by its number.
   #literals = []
   // The JSON will be at least this long.
   #length = 0
@@ -171,8 +172,7 @@ class Check {
     try {
       const json = JSON.stringify(copy)
       if (this.#literals.length === 0) return json
-      let next = 0
-      return json.replaceAll(JSON.stringify(PLACEHOLDER), () => this.#literals[next++])
+      return json.replace(PLACEHOLDERS, (_, number) => this.#literals[number])
     } catch (error) {
       throw isStringOverflow(error) ? this.#tooLarge() : error
     }
@@ -261,7 +261,7 @@ class Check {
 
   #literal(json) {
     this.#literals.push(json)
-    return PLACEHOLDER
+    return `${PLACEHOLDER}${this.#literals.length - 1}`
   }
 
   #count(characters) {

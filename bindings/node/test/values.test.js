@@ -33,6 +33,16 @@ test('types survive every path', async (t) => {
   await assert.rejects(node.act('cmd:fail'), { details: { v } })
 })
 
+test('each value stays with its key, in whatever order an object lists its keys', async (t) => {
+  const node = await start(t)
+  const plain = { text: '"\\ud8000"', zero: -0, 30: 2n ** 60n, 20: Buffer.from('20'), 10: Buffer.from('10') }
+  const reversed = new Proxy(plain, { ownKeys: () => Object.keys(plain).reverse() })
+  await node.set('k', reversed)
+  assert.deepEqual(await node.get('k'), plain)
+  await node.serve('cmd:echo', ({ value }) => value)
+  assert.deepEqual(await node.act('cmd:echo', { value: reversed }), plain)
+})
+
 test('types survive an agent restart', async (t) => {
   const agent = await startAgent(t)
   const node = await attach(t, { control: agent.control })
