@@ -2,12 +2,8 @@
 // Deadlines, conditions and notes of shared writes.
 
 const assert = require('node:assert/strict')
-const { once } = require('node:events')
-const { createServer } = require('node:net')
-const { join } = require('node:path')
-const { createInterface } = require('node:readline')
 const { test } = require('node:test')
-const { TIMEOUT_MS, attach, collect, defer, folder, freeze, start, startAgent, until } = require('./support')
+const { TIMEOUT_MS, attach, collect, fakeAgent, freeze, start, startAgent, until } = require('./support')
 
 const NOT_MADE = { notRun: true, message: /^nothing was written(?!.*nothing was written)/ }
 const UNKNOWN = { notRun: false, message: /may have been made/ }
@@ -17,27 +13,8 @@ function caughtUp(node) {
   return until('the agent answers', () => node.health().catch(() => false))
 }
 
-/** An agent that records shared writes, and lets `answer` choose the reply, if any. */
-async function fakeAgent(t, { features, answer = () => ({}) }) {
-  const agent = { control: join(folder(), 'control'), features, writes: [] }
-  const server = createServer((socket) => {
-    agent.restart = () => once(socket.end(), 'close')
-    createInterface({ input: socket.on('error', () => {}) }).on('line', (line) => {
-      const { id, ...request } = JSON.parse(line)
-      const isWrite = ['shared_set', 'shared_delete'].includes(request.do)
-      if (isWrite) agent.writes.push(request)
-      const health = { peer: 'fake', health: 'alone', features: agent.features }
-      const reply = isWrite ? answer(request) : health
-      if (reply && socket.writable) socket.write(`${JSON.stringify({ id, ...reply })}\n`)
-    })
-  })
-  await once(server.listen(agent.control), 'listening')
-  defer(t, () => server.close())
-  return agent
-}
-
 test('the deadline of a write allows for the writes that are ahead of it', async (t) => {
-  const agent = await fakeAgent(t, { features: ['shared_edits'], answer: () => undefined })
+  const agent = await fakeAgent(t, { answer: () => undefined })
   const node = await attach(t, { control: agent.control })
   const sentAt = Date.now()
   const writes = Array.from({ length: 500 }, (_, n) => node.shared.set(`${n}`, n, { timeout: 2000 }))
@@ -83,13 +60,13 @@ test('a write waits for the join for its whole timeout, unless it is aborted', a
 })
 
 test('the timeout ends a write although the agent answers other requests', async (t) => {
-  const { control } = await fakeAgent(t, { features: ['shared_edits'], answer: () => undefined })
+  const { control } = await fakeAgent(t, { answer: () => undefined })
   const node = await attach(t, { control })
   await assert.rejects(node.shared.set('k', 1, { timeout: 10 }), { code: 'no_agent', ...UNKNOWN })
 })
 
 test('the deadline ignores a fake clock', async (t) => {
-  const agent = await fakeAgent(t, { features: ['shared_edits'] })
+  const agent = await fakeAgent(t)
   const node = await attach(t, { control: agent.control })
   const before = Date.now()
   const clock = t.mock.method(Date, 'now', () => 0)
@@ -121,7 +98,7 @@ test('a seed that has started alone refuses ifAbsent without waiting', async (t)
 })
 
 test('an older agent gets no deadline, and no write that has a condition or a note', async (t) => {
-  const agent = await fakeAgent(t, { features: ['shared_edits'] })
+  const agent = await fakeAgent(t)
   const node = await attach(t, { control: agent.control })
   const { shared } = node
   const replaceAgent = async (features) => {

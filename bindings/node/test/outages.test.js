@@ -7,7 +7,7 @@ const { once } = require('node:events')
 const { join } = require('node:path')
 const { test } = require('node:test')
 const { PROGRAM, TIMEOUT_MS } = require('./support')
-const { attach, collect, defer, folder, start, startAgent, until } = require('./support')
+const { attach, collect, defer, fakeAgent, folder, start, startAgent, until } = require('./support')
 
 const OUTAGES = {
   killed: (t, { stop }) => stop(),
@@ -128,4 +128,16 @@ test('a loop that retries during an outage lets the event loop run', async (t) =
     await assert.rejects(request, { code: 'no_agent' })
     assert(hasTurned)
   }
+})
+
+test('a restarted agent gets the actions before the keys that may advertise them', async (t) => {
+  const agent = await fakeAgent(t)
+  const node = await attach(t, { control: agent.control })
+  await node.serve('cmd:ping', () => ({}))
+  await node.announce('service/ping', true)
+  agent.requests.length = 0
+  await agent.restart()
+  const restored = () => agent.requests.map((it) => it.do).filter((it) => ['serve', 'restore'].includes(it))
+  await until('both are back', () => restored().length === 2)
+  assert.deepEqual(restored(), ['serve', 'restore'])
 })

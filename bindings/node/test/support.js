@@ -5,6 +5,7 @@ const assert = require('node:assert/strict')
 const { execFileSync, spawn } = require('node:child_process')
 const { once } = require('node:events')
 const { mkdtempSync, readFileSync, rmSync } = require('node:fs')
+const { createServer } = require('node:net')
 const { tmpdir } = require('node:os')
 const { join, resolve } = require('node:path')
 const { createInterface } = require('node:readline')
@@ -65,6 +66,30 @@ async function startAgent(t, { control = join(folder(), 'control'), args = [] } 
   return { ...JSON.parse(value), control, stop, child }
 }
 
+/**
+ * An agent that records `requests`, and the shared `writes` among them. `answer` chooses the reply
+ * to a write, if any. It reads nothing while its `socket` is paused.
+ */
+async function fakeAgent(t, { features = ['shared_edits', 'routes'], answer = () => ({}) } = {}) {
+  const agent = { control: join(folder(), 'control'), features, requests: [], writes: [] }
+  const server = createServer((socket) => {
+    agent.socket = socket
+    agent.restart = () => once(socket.end(), 'close')
+    createInterface({ input: socket.on('error', () => {}) }).on('line', (line) => {
+      const { id, ...request } = JSON.parse(line)
+      const isWrite = ['shared_set', 'shared_delete'].includes(request.do)
+      agent.requests.push(request)
+      if (isWrite) agent.writes.push(request)
+      const health = { peer: 'fake', health: 'alone', features: agent.features, call_timeout_ms: 50_000 }
+      const reply = isWrite ? answer(request) : { ...health, stamp: 1, failed: [], dropped: [] }
+      if (reply && socket.writable) socket.write(`${JSON.stringify({ id, ...reply })}\n`)
+    })
+  })
+  await once(server.listen(agent.control), 'listening')
+  defer(t, () => server.close())
+  return agent
+}
+
 /** Freezes an agent. Resolves to a function that thaws it. */
 async function freeze(t, { child }) {
   const thaw = () => child.kill('SIGCONT')
@@ -104,4 +129,4 @@ function gate(t) {
   return Object.assign(opened, { open })
 }
 
-module.exports = { PROGRAM, TIMEOUT_MS, attach, collect, defer, folder, freeze, gate, start, startAgent, until }
+module.exports = { PROGRAM, TIMEOUT_MS, attach, collect, defer, fakeAgent, folder, freeze, gate, start, startAgent, until }
