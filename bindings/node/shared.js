@@ -106,20 +106,11 @@ function termsOf(options) {
   if (!ifAbsent && 'ifVersion' in options && typeof ifVersion !== 'string') {
     throw new TypeError(
       "ifVersion must be a shared entry's version, which is a string; for a key that doesn't " +
-        'exist, use ifAbsent, and if entries have no version, upgrade the agent',
+        'exist, use ifAbsent',
     )
   }
   if (note !== undefined) checkString('note', note)
   return { if_version: ifVersion, if_absent: ifAbsent || undefined, note }
-}
-
-/** Returns the fields of a write. Throws if the agent is too old for them. */
-function checkSupport(agent, fields) {
-  const hasTerms = (fields.if_version ?? fields.if_absent ?? fields.note) !== undefined
-  if (hasTerms && !agent.hasSharedEdits) {
-    throw refused('bad_request', "the agent doesn't support conditions or notes; upgrade the agent")
-  }
-  return fields
 }
 
 /** Checks the reply to `retire`, because an older agent reports an unknown pattern as a success. */
@@ -138,4 +129,4 @@ function withOutcome(error) {
   return Object.assign(copyOf(error), { message: `${outcome}: ${error.message}` })
 }
 
-module.exports = { SharedKeys, Topic, checkRetired, checkSupport, entryIn, withOutcome }
+module.exports = { SharedKeys, Topic, checkRetired, entryIn, withOutcome }

@@ -97,29 +97,17 @@ test('a seed that has started alone refuses ifAbsent without waiting', async (t)
   await shared.set('k', 1)
 })
 
-test('an older agent gets no deadline, and no write that has a condition or a note', async (t) => {
-  const agent = await fakeAgent(t)
+test('an agent that is too old for deadlines gets no write and no offer', async (t) => {
+  const agent = await fakeAgent(t, { features: [] })
   const node = await attach(t, { control: agent.control })
-  const { shared } = node
-  const replaceAgent = async (features) => {
-    agent.features = features
-    await agent.restart()
-    await caughtUp(node)
-  }
-  await replaceAgent(undefined)
   const refusal = { code: 'bad_request', notRun: true, message: /upgrade the agent/ }
-  for (const options of [{ ifVersion: 'v' }, { ifVersion: '' }, { note: 'why' }]) {
-    await assert.rejects(shared.set('k', 1, options), refusal)
-    await assert.rejects(shared.delete('k', options), refusal)
-  }
-  await assert.rejects(shared.set('k', 1, { ifAbsent: true }), refusal)
-  await shared.set('k', 1, { ifAbsent: false })
-  await replaceAgent(['shared_edits'])
-  await shared.delete('k', { ifVersion: 'v' })
-  assert.deepEqual(agent.writes.map(Object.keys), [
-    ['do', 'key', 'value', 'timeout_ms'],
-    ['do', 'key', 'if_version', 'timeout_ms', 'deadline_ms'],
-  ])
+  await assert.rejects(node.shared.set('k', 1), refusal)
+  await assert.rejects(node.shared.delete('k'), refusal)
+  await assert.rejects(node.retire('cmd:a'), refusal)
+  await assert.rejects(node.serve('cmd:a', () => {}), refusal)
+  assert.equal(await node.health(), 'alone')
+  await node.leave()
+  assert.deepEqual(agent.requests.filter((it) => /^(shared_|retire|serve)/.test(it.do)), [])
 })
 
 test('a condition that is misspelled or has no version is refused', async (t) => {
