@@ -1,20 +1,28 @@
 'use strict'
-// Reads the patterns of `serve`. A call names its pattern in the agent's spelling, so both
-// spellings are reduced to the same form to find the handler.
+// Reads patterns as the agent does (crates/service/src/pattern), or refuses them. tests/patterns.json
+// holds both to the same results.
 
 const { attempt } = require('./calls')
 const { refused } = require('./errors')
 const { whyNotExact } = require('./values')
 
-const QUOTED = String.raw`"(?:[^"\\]|\\.)*"|'[^'\\]*'`
-const PLAIN = String.raw`[^\s,:"'{}[\]][^\s,:{}[\]]*`
+const SPACE = String.raw`[ \t\r\n]`
+const QUOTED = String.raw`"[^"\\]*(?:\\.[^"\\]*)*"|'[^'\\]*(?:\\.[^'\\]*)*'`
+// Seneca would read `#`, `//` and `/*` as comments.
+const PLAIN = String.raw`(?!["'\x60])(?:[^\p{Cc}\p{White_Space},:{}[\]#/]|/(?![/*]))+`
+const WORD = `${QUOTED}|${PLAIN}`
 const PAIR = new RegExp(
-  String.raw`\s*(${QUOTED}|${PLAIN})\s*:\s*(${QUOTED}|${PLAIN})(?:\s*,\s*|\s+|$)`,
-  'gy',
+  `${SPACE}*(${WORD})${SPACE}*:${SPACE}*(${WORD}|(?=,|$))(?:${SPACE}*,${SPACE}*|${SPACE}+|$)`,
+  'guy',
 )
-// What the agent reads as a number; see crates/service/src/pattern/words.rs.
+const TOKEN = new RegExp(`${WORD}|[^]`, 'gu')
+const IN_BRACES = /^[ \t\r\n]*\{(.*)\}[ \t\r\n]*$/s
+// Text without this has neither of the options that the client acts on, even in escaped form.
+const OPTION = /(?:timeout|idempotent)\$|\\u00[2-7]/
+// What the agent reads as a number, if its underscores are left out.
 const DECIMAL = /^[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d+)?$/
 const OTHER_RADIX = /^[+-]?0(x[\da-fA-F]+|o[0-7]+|b[01]+)$/
+const KEYWORDS = new Map(Object.entries({ '': null, null: null, true: true, false: false }))
 const INTEGER = /^(0|-?[1-9]\d*)$/
 
 /** Returns a pattern as an object of strings, and an `id` that is the same for equal patterns. */
@@ -23,11 +31,24 @@ function parsePattern(pattern) {
   // Keys that end in `$` are options, which play no part in routing.
   const routed = pairs.filter(([key]) => !key.endsWith('$'))
   const fields = Object.fromEntries(routed.map(([key, value]) => [key, textOf(key, value)]))
-  if (Object.keys(fields).length < routed.length) throw invalid('it has the same key twice')
   return { fields, id: idOfFields(fields) }
 }
 
-/** The `id` of a pattern in the agent's spelling. */
+/**
+ * The `timeout` and `idempotent` options in the text of a call's pattern. The agent gets the text
+ * too, and refuses an option of the wrong type.
+ */
+function optionsIn(text) {
+  if (!OPTION.test(text)) return {}
+  const options = () => pairsOf(text, withoutNesting).filter(([key]) => key.endsWith('$'))
+  const { timeout$, idempotent$ } =
+    attempt(() => JSON.parse(text)) ??
+    Object.fromEntries(options().map(([key, word]) => [key, valueOf(key, word)]))
+  const isTime = Number.isFinite(timeout$) && timeout$ >= 0
+  return { timeout: isTime ? timeout$ : undefined, idempotent: idempotent$ === true }
+}
+
+/** The `id` of a pattern in the agent's spelling, which may differ from the application's. */
 function idOf(text) {
   return idOfFields(Object.fromEntries(pairsOf(text).map(([key, word]) => [key, unquote(word)])))
 }
@@ -46,18 +67,18 @@ function textOf(key, value) {
 }
 
 function writtenPairsOf(text) {
-  const pairs = pairsOf(text)
   const isJson = attempt(() => JSON.parse(text)) !== undefined
-  return pairs.map(([key, word]) => [key, key.endsWith('$') ? word : valueOf(key, word, isJson)])
+  return pairsOf(text).map(([key, word]) => [key, valueOf(key, word, isJson)])
 }
 
-/** Reads a value as `act` would. Only in strict JSON can `1.10` stand for 1.1. */
+/** Reads a value. Only in strict JSON and in an option can `1.10` stand for 1.1. */
 function valueOf(key, word, isJson) {
-  if (word === 'null') return null
-  if (INTEGER.test(word)) return BigInt(word)
-  const digits = word.startsWith('_') ? word : word.replaceAll('_', '')
+  if (KEYWORDS.has(word)) return KEYWORDS.get(word)
+  if (INTEGER.test(word) && !key.endsWith('$')) return BigInt(word)
+  const digits = /^[+-]?_/.test(word) ? word : word.replaceAll('_', '')
   if (!DECIMAL.test(digits) && !OTHER_RADIX.test(digits)) return unquote(word)
-  const number = Number(word)
+  const number = DECIMAL.test(word) ? Number(word) : NaN
+  if (Number.isFinite(number) && key.endsWith('$')) return number
   if (Number.isFinite(number) && (isJson || String(number) === word)) return String(number)
   throw invalid(
     `the number in \`${key}\` would not stay as it is written; put it in quotes if it is text, ` +
@@ -70,21 +91,36 @@ function invalid(problem) {
 }
 
 /** The keys of a pattern's text, each with its value as it is written. */
-function pairsOf(text) {
-  const inner = text.trim().replace(/^\{(.*)\}$/s, '$1')
+function pairsOf(text, simplify = (inner) => inner) {
+  const inner = simplify(text.replace(IN_BRACES, '$1'))
   const matches = [...inner.matchAll(PAIR)]
-  if (matches.map(([match]) => match).join('') !== inner) {
-    throw refused(
-      'bad_request',
-      `invalid pattern ${text}; write it like role:api,cmd:add, or as an object`,
-    )
+  if (!/^[ \t\r\n]*$/.test(inner.slice(matches.map(([match]) => match).join('').length))) {
+    throw invalid('write it like role:api,cmd:add, with quotes around unusual text, or as an object')
   }
-  return matches.map(([, key, word]) => [unquote(key), word])
+  const pairs = matches.map(([, key, word]) => [unquote(key), word])
+  if (new Map(pairs).size < pairs.length) throw invalid('it has the same key twice')
+  return pairs
 }
 
-function unquote(text) {
-  if (text.startsWith('"')) return JSON.parse(text)
-  return text.startsWith("'") ? text.slice(1, -1) : text
+/** Replaces each list and object with null. */
+function withoutNesting(text) {
+  let depth = 0
+  return text.replace(TOKEN, (token) => {
+    const wasOutside = depth === 0
+    if (token === '{' || token === '[') depth++
+    if (token === '}' || token === ']') depth--
+    if (!wasOutside) return ''
+    return depth > 0 ? 'null' : token
+  })
 }
 
-module.exports = { idOf, parsePattern }
+/** Quoted text has JSON's escapes, and `\'`. */
+function unquote(word) {
+  if (!/^["']/.test(word)) return word
+  const asJson = (part) => ({ '"': '\\"', "\\'": "'" })[part] ?? part
+  const text = attempt(() => JSON.parse(`"${word.slice(1, -1).replace(/\\.|"/g, asJson)}"`))
+  if (text !== undefined && !/\p{Surrogate}/u.test(text)) return text
+  throw invalid('quoted text has an invalid escape or a control character')
+}
+
+module.exports = { idOf, optionsIn, parsePattern }

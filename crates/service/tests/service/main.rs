@@ -44,6 +44,7 @@ mod moving;
 mod nested_failures;
 mod numbers;
 mod outliers;
+mod pattern_texts;
 mod releases;
 mod repeats;
 mod reserved;
