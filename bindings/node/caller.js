@@ -5,12 +5,15 @@ const { Call } = require('./actions')
 const { OutgoingCall, describe } = require('./calls')
 const { currentCall } = require('./context')
 const { checkOptions, errorOf, milliseconds, refused, traced } = require('./errors')
+const { optionsIn } = require('./pattern')
 const { callJsonOf, patternJsonOf } = require('./values')
 
 const ALL_OPTIONS = ['timeout', 'signal', 'idempotent', 'custom', 'prior', 'context', 'detached']
 const ACT_OPTIONS = [...ALL_OPTIONS, 'shard', 'to']
 
 class Caller {
+  /** The latest agent's `service.timeout`, or that setting's default until one has answered. */
+  defaultTimeout = 22_222
   #link
   #calls
 
@@ -29,9 +32,13 @@ class Caller {
     const { timeout, signal, context, detached, custom, ...fields } = options
     if (['number', 'bigint'].includes(typeof fields.shard)) fields.shard = String(fields.shard)
     // The call may be sent later or again, when the application has already changed its objects.
-    const content = contentOf(message, data, custom, { isPrior: Boolean(fields.prior) })
+    const { inPattern, ...content } = contentOf(message, data, custom, { isPrior: Boolean(fields.prior) })
+    const shortest = Math.min(
+      milliseconds('timeout', timeout) ?? Infinity,
+      milliseconds('timeout', inPattern.timeout) ?? Infinity,
+    )
     const call = new OutgoingCall({
-      timeout: milliseconds('timeout', timeout),
+      timeout: shortest === Infinity ? this.defaultTimeout : shortest,
       signal,
       parent: context === undefined ? currentCall() : Call.unanswered(context),
       detached: Boolean(detached),
@@ -46,14 +53,14 @@ class Caller {
       const source = inherits ? contentOf(undefined, undefined, context?.custom) : content
       return { ...fields, ...own, ...content, custom: source.custom }
     }
-    const isIdempotent = fields.idempotent === true
+    const isIdempotent = fields.idempotent === true || inPattern.idempotent === true
     const send = () => this.#link.request(name, fieldsFor, call.deadline, { isIdempotent })
     return traced(() => this.#calls.send(call, send))
   }
 }
 
 /**
- * The fields of a call that hold the application's data.
+ * The fields of a call that hold the application's data, and the options `inPattern`.
  * @param {unknown} message
  * @param {unknown} [data]
  * @param {unknown} [custom]
@@ -61,8 +68,10 @@ class Caller {
  */
 function contentOf(message, data, custom, options) {
   try {
+    const json = patternJsonOf(message, options)
     return {
-      message: patternJsonOf(message, options),
+      message: json,
+      inPattern: optionsIn(typeof message === 'string' ? message : (json?.text ?? '')),
       data: callJsonOf('the data', data),
       custom: callJsonOf('the custom option', custom),
     }

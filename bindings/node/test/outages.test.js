@@ -6,8 +6,7 @@ const { execFile } = require('node:child_process')
 const { once } = require('node:events')
 const { join } = require('node:path')
 const { test } = require('node:test')
-const { PROGRAM, TIMEOUT_MS } = require('./support')
-const { attach, collect, defer, fakeAgent, folder, start, startAgent, until } = require('./support')
+const { PROGRAM, TIMEOUT_MS, attach, collect, defer, fakeAgent, folder, gate, start, startAgent, until } = require('./support')
 
 const OUTAGES = {
   killed: (t, { stop }) => stop(),
@@ -140,4 +139,38 @@ test('a restarted agent gets the actions before the keys that may advertise them
   const restored = () => agent.requests.map((it) => it.do).filter((it) => ['serve', 'restore'].includes(it))
   await until('both are back', () => restored().length === 2)
   assert.deepEqual(restored(), ['serve', 'restore'])
+})
+
+test('every call has a deadline, wherever its timeout comes from', async (t) => {
+  const agent = await fakeAgent(t)
+  const node = await attach(t, { control: agent.control })
+  for (const [timeout, pattern, options] of [
+    [50_000, 'a:1'],
+    [100_000, 'a:1', { timeout: 100_000 }],
+    [100_000, 'a:1,timeout$:100000', { timeout: 200_000 }],
+    [100_000, { a: 1, timeout$: 200_000 }, { timeout: 100_000 }],
+    [200_000, { a: 1, timeout$: 200_000 }],
+  ]) {
+    const before = Date.now()
+    await node.act(pattern, undefined, options)
+    const begun = agent.requests.findLast((it) => it.do === 'act').deadline_ms - timeout
+    assert(begun >= before - 2 && begun <= Date.now() + 2, JSON.stringify(pattern))
+  }
+})
+
+test('a call with idempotent$ is repeated after its agent has died', async (t) => {
+  const agent = await startAgent(t)
+  const node = await attach(t, { control: agent.control })
+  let runs = 0
+  let isRestarted = false
+  const released = gate(t)
+  await node.serve('cmd:slow', () => (runs++, isRestarted ? ['again'] : released))
+  const patterns = ['cmd:slow,idempotent$:true', { cmd: 'slow', idempotent$: true }]
+  const results = Promise.all(patterns.map((it) => node.act(it, undefined, { timeout: TIMEOUT_MS })))
+  await until('both have started', () => runs === 2)
+  await agent.stop()
+  isRestarted = true
+  await startAgent(t, { control: agent.control })
+  assert.deepEqual(await results, [['again'], ['again']])
+  released.open()
 })
