@@ -74,17 +74,6 @@ class Outages {
     if (this.#silentSince !== undefined) this.#checkIn(STALL_MS)
   }
 
-  /**
-   * How long the agent has to get to a write before its silence makes requests fail. An agent that
-   * is still joining may hold the write back for longer, although it answers other requests.
-   */
-  get patienceLeft() {
-    if (this.#outageSince !== undefined) return Infinity
-    const now = performance.now()
-    const silence = this.#isStalled ? now - (this.#silentSince ?? now) : 0
-    return Math.max(Math.floor(this.#patience - silence), 0)
-  }
-
   /** Sends a read that a healthy agent answers right away. Rejects soon if it doesn't. */
   async read(name, fields, deadline) {
     if (!this.#agent || this.#isStalled) throw this.#error()

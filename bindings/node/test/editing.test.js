@@ -3,6 +3,7 @@
 
 const assert = require('node:assert/strict')
 const { test } = require('node:test')
+const { setTimeout: sleep } = require('node:timers/promises')
 const { TIMEOUT_MS, attach, collect, fakeAgent, freeze, start, startAgent, until } = require('./support')
 
 const NOT_MADE = { notRun: true, message: /^nothing was written(?!.*nothing was written)/ }
@@ -13,18 +14,38 @@ function caughtUp(node) {
   return until('the agent answers', () => node.health().catch(() => false))
 }
 
-test('the deadline of a write allows for the writes that are ahead of it', async (t) => {
+test('a write has its deadline 500 ms after its timeout, and fails 500 ms after that', async (t) => {
   const agent = await fakeAgent(t, { answer: () => undefined })
   const node = await attach(t, { control: agent.control })
-  const sentAt = Date.now()
-  const writes = Array.from({ length: 500 }, (_, n) => node.shared.set(`${n}`, n, { timeout: 2000 }))
-  await Promise.allSettled(writes)
-  assert.ok(agent.writes[499].deadline_ms > sentAt + 2700)
+  const before = Date.now()
+  const write = node.shared.set('k', 1, { timeout: 200 })
+  const after = Date.now()
+  await assert.rejects(write, { code: 'no_agent', ...UNKNOWN })
+  const [{ timeout_ms, deadline_ms }] = agent.writes
+  const sentAt = deadline_ms - timeout_ms - 500
+  assert(timeout_ms <= 200 && sentAt >= before && sentAt <= after)
+  // A timer counts from the start of the event loop's turn.
+  assert(Date.now() >= deadline_ms + 400)
+})
+
+test('a burst of writes waits for the agent before it gets its deadlines', async (t) => {
+  const agent = await fakeAgent(t)
+  const node = await attach(t, { control: agent.control })
+  agent.socket.pause()
+  const keys = Array.from({ length: 500 }, (_, number) => `${number}`)
+  const writes = keys.map((key) => node.shared.set(key, 1, { timeout: TIMEOUT_MS }))
+  await sleep(50)
+  const resumedAt = Date.now()
+  agent.socket.resume()
+  await Promise.all(writes)
+  assert.deepEqual(agent.writes.map(({ key }) => key), keys)
+  const early = agent.writes.filter((it) => it.deadline_ms - it.timeout_ms - 500 < resumedAt)
+  assert.equal(early.length, 128)
 })
 
 const WAYS_TO_GIVE_UP = {
   'its timeout': { patience: TIMEOUT_MS, timeout: 100 },
-  'an outage': { patience: 2000, timeout: Infinity },
+  'a timeout that outlasts its patience': { patience: 2000, timeout: 5000 },
 }
 
 for (const [way, { patience, timeout }] of Object.entries(WAYS_TO_GIVE_UP)) {
@@ -57,12 +78,6 @@ test('a write waits for the join for its whole timeout, unless it is aborted', a
   await node.join(other.addr, { timeout: TIMEOUT_MS })
   await patient
   assert.deepEqual((await node.shared.list()).map(({ key }) => key), ['patient'])
-})
-
-test('the timeout ends a write although the agent answers other requests', async (t) => {
-  const { control } = await fakeAgent(t, { answer: () => undefined })
-  const node = await attach(t, { control })
-  await assert.rejects(node.shared.set('k', 1, { timeout: 10 }), { code: 'no_agent', ...UNKNOWN })
 })
 
 test('the deadline ignores a fake clock', async (t) => {
