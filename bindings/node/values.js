@@ -15,6 +15,8 @@ const MIN_INTEGER = -(2n ** 63n)
 const MAX_INTEGER = 2n ** 64n - 1n
 // An integer that may be beyond 2^53. Converting millions of digits would block the process.
 const LONG_INTEGER = /(?<![\d.eE+"-])-?(?:9\d{15}|\d{17,10000})(?![\d.eE])/g
+// Each of those contains this, which V8 finds much faster, but only if the digits are spelled out.
+const MANY_DIGITS = new RegExp('\\d'.repeat(16))
 const LONE_SURROGATE = /\p{Surrogate}/u
 // Stands in for what `JSON.stringify` cannot write. Data with a lone surrogate is refused, so it
 // can't be mistaken for this. A number follows, because a copy may list its keys in another order.
@@ -326,6 +328,7 @@ function isUnsafe(number) {
 
 /** Replaces the integers that a number can only approximate. */
 function replaceUnsafeIntegers(json, replace) {
+  if (!MANY_DIGITS.test(json)) return json
   let position = 0
   let isInString = false
   return json.replace(LONG_INTEGER, (digits, start) => {
