@@ -77,9 +77,9 @@ class Benchmark:
         self.builds = Builds(options.cli, options.rust, c_client, options.python)
         self.encryption = {"key_file": create_key_file(options.cli, folder)}
         if options.quick:
-            self.timer = Timer(rounds=3, round_seconds=0.015, warm_up_seconds=0.3)
+            self.timer = Timer(rounds=3, round_seconds=0.015)
         else:
-            self.timer = Timer(rounds=5, round_seconds=0.03, warm_up_seconds=1.5)
+            self.timer = Timer(rounds=5, round_seconds=0.03)
         self.floors = Floors(self.builds, self.timer, folder)
 
     def cells(self) -> Iterator[report.Cell]:

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from members import Builds, Interface, Member, member
-from shapes import SHAPES, Shape
-from timing import Timer, Work, cpu_during
+from shapes import SHAPES, WARM_UP_SHAPE, Shape
+from timing import WARM_UP_COUNT, Timer, Work, cpu_during
 
 # These run on a member without peers, so that no gossip is counted.
 LOCAL_FEATURES = ["get", "set", "find", "watch"]
@@ -23,6 +23,8 @@ UNTHROTTLED = {
 }
 # Messages that are published together share datagrams, so their number must not vary.
 BURST = 10
+# A listing spends its time on each of its many keys, so it warms up in fewer repetitions.
+WARM_UP_LISTINGS = 300
 JOIN_BYTES = 10_000_000
 
 
@@ -50,19 +52,30 @@ class Session:
 
     def measure(self, feature: str, shape: Shape, values: list[Any]) -> tuple[float, Any]:
         """Returns the CPU seconds of one operation, and the data that it moves."""
-        if feature == "call":
-            values = [as_message(value) for value in values]
-        for each in self.members:
-            each.client.load(values)
-        operation: Operation = getattr(self, feature)(shape, values[0])
         if self.own.client.has_jit and feature not in self.warmed_up:
-            self.warmed_up.add(feature)
-            self.timer.warm_up(operation.work)
+            self.warm_up(feature)
+        operation = self.prepare(feature, shape, values)
         cost = self.timer.cost(operation.work, self.members) / operation.per_repetition
         if feature == "set":
             self.own.client.do("get", 1, "key")
         check(operation.reader, operation.expected, f"{feature} of {shape.name} data")
         return cost, operation.payload
+
+    def warm_up(self, feature: str) -> None:
+        """Repeats a feature with small data, until a JIT compiler has optimized it."""
+        self.warmed_up.add(feature)
+        operation = self.prepare(feature, WARM_UP_SHAPE, WARM_UP_SHAPE.values(0))
+        is_listing = len(operation.expected) > 1
+        count = WARM_UP_LISTINGS if is_listing else WARM_UP_COUNT
+        operation.work(count // operation.per_repetition)
+
+    def prepare(self, feature: str, shape: Shape, values: list[Any]) -> Operation:
+        if feature == "call":
+            values = [as_message(value) for value in values]
+        for each in self.members:
+            each.client.load(values)
+        operation: Operation = getattr(self, feature)(shape, values[0])
+        return operation
 
     def get(self, _: Shape, value: Any) -> Operation:
         self.own.client.do("set", 1, "key")

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from members import Builds, Client, Commands, Interface
-from shapes import to_json
-from timing import Timer
+from shapes import WARM_UP_SHAPE, to_json
+from timing import WARM_UP_COUNT, Timer
 
 
 @dataclass(frozen=True)
@@ -105,14 +105,15 @@ class Floors:
 
     def measure(self, language: str, action: str, value: Any) -> float:
         client = self.client(language)
+        if client.has_jit and (language, action) not in self.warmed_up:
+            self.warmed_up.add((language, action))
+            client.load(WARM_UP_SHAPE.values(0))
+            client.do(action, WARM_UP_COUNT)
         client.load([value, value])
 
         def work(count: int) -> None:
             client.do(action, count)
 
-        if client.has_jit and (language, action) not in self.warmed_up:
-            self.warmed_up.add((language, action))
-            self.timer.warm_up(work)
         return self.timer.cost(work, [client, self.mirror])
 
     def client(self, language: str) -> Client | Commands:

@@ -128,3 +128,5 @@ SHAPES = {
         Shape("bytes", LARGE, Generator.binary, is_plain_json=False),
     ]
 }
+# Warming up takes thousands of repetitions, so it uses small data.
+WARM_UP_SHAPE = SHAPES["small-flat"]

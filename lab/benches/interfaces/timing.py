@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import math
 import statistics
-import time
 from collections.abc import Sequence
 from functools import partial
 from typing import Callable, Protocol
 
 # Does the work this many times.
 Work = Callable[[int], None]
-WARM_UP_COUNT = 10
+# The cost of a call from Node.js levels off after about 10,000 calls, however long they take.
+WARM_UP_COUNT = 12_000
 
 
 class Processes(Protocol):
@@ -25,22 +25,15 @@ def cpu_during(work: Callable[[], None], processes: Sequence[Processes]) -> floa
 
 
 class Timer:
-    def __init__(self, rounds: int, round_seconds: float, warm_up_seconds: float) -> None:
+    def __init__(self, rounds: int, round_seconds: float) -> None:
         self.rounds = rounds
         self.round_seconds = round_seconds
-        self.warm_up_seconds = warm_up_seconds
 
     def cost(self, work: Work, processes: Sequence[Processes]) -> float:
         """The CPU seconds per repetition, as the median of the rounds."""
         count = self.count_for_a_round(work, processes)
         rounds = [cpu_during(partial(work, count), processes) for _ in range(self.rounds)]
         return statistics.median(rounds) / count
-
-    def warm_up(self, work: Work) -> None:
-        """Gives a JIT compiler time to optimize the work."""
-        end = time.monotonic() + self.warm_up_seconds
-        while time.monotonic() < end:
-            work(WARM_UP_COUNT)
 
     def count_for_a_round(self, work: Work, processes: Sequence[Processes]) -> int:
         """The count is even, so that the two values also alternate from round to round."""
