@@ -31,8 +31,9 @@ class Caller {
     checkOptions(options, name === 'act' ? ACT_OPTIONS : ALL_OPTIONS)
     const { timeout, signal, context, detached, custom, ...fields } = options
     if (['number', 'bigint'].includes(typeof fields.shard)) fields.shard = String(fields.shard)
+    const isPrior = Boolean(fields.prior)
     // The call may be sent later or again, when the application has already changed its objects.
-    const { inPattern, ...content } = contentOf(message, data, custom, { isPrior: Boolean(fields.prior) })
+    const { inPattern, ...content } = contentOf(message, data, custom, { isPrior })
     const shortest = Math.min(
       milliseconds('timeout', timeout) ?? Infinity,
       milliseconds('timeout', inPattern.timeout) ?? Infinity,
@@ -46,7 +47,7 @@ class Caller {
     const fieldsFor = (/** @type {unknown} */ agent) => {
       const own = call.fieldsFor(agent)
       const isNested = own.for_call !== undefined
-      if (fields.prior && !isNested) {
+      if (isPrior && !isNested) {
         throw refused('invalid_message', 'prior works only in a handler that has not answered yet')
       }
       const inherits = !isNested && !content.custom

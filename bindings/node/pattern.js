@@ -1,6 +1,6 @@
 'use strict'
-// Reads patterns as the agent does (crates/service/src/pattern), or refuses them. tests/patterns.json
-// holds both to the same results.
+// Reads patterns as the agent does (crates/service/src/pattern), or refuses them. The table in
+// tests/patterns.json holds both to the same results.
 
 const { attempt } = require('./calls')
 const { refused } = require('./errors')
@@ -95,7 +95,7 @@ function pairsOf(text, simplify = (inner) => inner) {
   const inner = simplify(text.replace(IN_BRACES, '$1'))
   const matches = [...inner.matchAll(PAIR)]
   if (!/^[ \t\r\n]*$/.test(inner.slice(matches.map(([match]) => match).join('').length))) {
-    throw invalid('write it like role:api,cmd:add, with quotes around unusual text, or as an object')
+    throw invalid('write it like role:api,cmd:add with unusual text in quotes, or as an object')
   }
   const pairs = matches.map(([, key, word]) => [unquote(key), word])
   if (new Map(pairs).size < pairs.length) throw invalid('it has the same key twice')
