@@ -20,7 +20,8 @@ pub(crate) struct Caller {
     pub(crate) id: u64,
     pub(crate) addr: SocketAddr,
     pub(crate) outbox: Arc<Outbox>,
-    in_flight: Mutex<InFlight>,
+    /// The number of requests in progress.
+    in_flight: Mutex<usize>,
     finished: Condvar,
     pub(crate) kind: ServerKind,
     progress: Mutex<Progress>,
@@ -50,13 +51,6 @@ pub(crate) struct Progress {
     pub(crate) stage: Stage,
     /// When the stage was reached or the last line arrived, in milliseconds since 1970.
     pub(crate) at: u64,
-}
-
-#[derive(Default)]
-struct InFlight {
-    requests: usize,
-    /// Whether the reader is waiting for requests to finish.
-    is_awaited: bool,
 }
 
 impl Caller {
@@ -105,24 +99,20 @@ impl Caller {
 
     /// Returns whether no requests or answers are in progress.
     pub(crate) fn is_idle(&self) -> bool {
-        self.in_flight.lock().requests == 0 && !self.outbox.is_sending()
+        *self.in_flight.lock() == 0 && !self.outbox.is_sending()
     }
 
     /// Counts a request as in progress. While there are too many, this waits, and calls `make_room`
     /// at intervals.
     pub(crate) fn begin(&self, make_room: impl Fn()) {
         let mut in_flight = self.wait_for(MAX_IN_FLIGHT - 1, make_room);
-        in_flight.requests += 1;
+        *in_flight += 1;
     }
 
     /// Counts a request as finished.
     pub(crate) fn finish(&self) {
-        let mut in_flight = self.in_flight.lock();
-        in_flight.requests -= 1;
-        // Notifying costs a system call even if no thread is waiting.
-        if in_flight.is_awaited {
-            self.finished.notify_all();
-        }
+        *self.in_flight.lock() -= 1;
+        self.finished.notify_all();
     }
 
     /// Waits until all answers are sent, or the connection is closed.
@@ -134,18 +124,16 @@ impl Caller {
     }
 
     /// Waits until at most `most` requests are in progress, or the connection is closed.
-    fn wait_for(&self, most: usize, make_room: impl Fn()) -> MutexGuard<'_, InFlight> {
+    fn wait_for(&self, most: usize, make_room: impl Fn()) -> MutexGuard<'_, usize> {
         let mut in_flight = self.in_flight.lock();
-        while in_flight.requests > most && !self.outbox.is_closed() {
-            in_flight.is_awaited = true;
+        while *in_flight > most && !self.outbox.is_closed() {
             in_flight = self.finished.wait_for(in_flight, CHECK_INTERVAL).guard;
-            if in_flight.requests > most {
+            if *in_flight > most {
                 drop(in_flight);
                 make_room();
                 in_flight = self.in_flight.lock();
             }
         }
-        in_flight.is_awaited = false;
         in_flight
     }
 }
