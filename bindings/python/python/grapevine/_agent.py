@@ -27,7 +27,8 @@ from ._forks import check_thread_is_safe, is_before_uwsgi_fork, not_for_children
 from ._link import REPLY_TIME, Connection, Link, Request, check_access, fields, in_parts
 from ._link import link_threads
 from ._log import log
-from ._offers import CallFeed, Offers, Ticket
+from ._offer_links import Offers
+from ._offers import CallFeed, Ticket
 from ._outages import MainLink
 from ._types import Entry, Error, Terms, entry_of, milliseconds, reported
 from ._values import dumps

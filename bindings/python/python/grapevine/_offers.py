@@ -1,8 +1,4 @@
-"""The offers of an attached node, and the calls that arrive for them.
-
-Offers share their links, so that a pattern costs no thread and no connection. The agent allows a
-pattern once per connection, so a process that offers it twice needs two links.
-"""
+"""An offer of an attached node, and the calls that arrive for it."""
 
 from __future__ import annotations
 
@@ -17,8 +13,9 @@ from typing import TYPE_CHECKING, Any, Callable, NamedTuple
 from . import _native
 from ._feeds import WAITING, Queue
 from ._forks import notice_fork
-from ._link import LINE, REPLY_TIME, Connection, Link, Request, fields
+from ._link import LINE, REPLY_TIME, Connection, Request, fields
 from ._log import log
+from ._offer_links import NOT_RUN, refusal
 from ._types import Error
 from ._waiting import Reply, take
 
@@ -29,10 +26,7 @@ if TYPE_CHECKING:
 WAITING_CALL_BYTES = 256 << 20
 # How long a pattern stays offered after its last worker exits, so a replacement can take over.
 LINGER_MS = 5000
-# How many offers may have a link to themselves.
-MAX_PRIVATE_LINKS = 16
 LONG_NUMBER = re.compile(r"\d{16}")
-NOT_RUN = "the application has withdrawn this pattern; the action was not run"
 MAY_HAVE_RUN = "the application serving this pattern has withdrawn it; the action may have run"
 
 
@@ -60,62 +54,6 @@ class OfferRequest(Request):
 
     def format(self) -> str | None:
         return None if self._feed and self._feed._ended else self.text
-
-
-class Offers:
-    """All offers of an attached node in this process."""
-
-    def __init__(self, agent: Agent) -> None:
-        self.links: list[OfferLink] = []
-        # Each outgoing call looks at these.
-        self.withdrawn: set[CallFeed] = set()
-        # Held while an offer joins or leaves a link. A finalizer may close one.
-        self.lock = threading.RLock()
-        self._agent = agent
-
-    def feeds(self) -> list[CallFeed]:
-        return [feed for link in self.links.copy() for feed in link.feeds.copy().values()]
-
-    def place(self, feed: CallFeed, prefers_own: bool) -> OfferLink:
-        """Finds a link for an offer. The caller holds the lock."""
-        is_private = prefers_own and sum(it.is_private for it in self.links) < MAX_PRIVATE_LINKS
-        for link in self.links:
-            if not is_private and link.has_room_for(feed.pattern):
-                return link
-        link = OfferLink(self._agent, is_private)
-        self.links.append(link)
-        return link
-
-
-class OfferLink(Link):
-    def __init__(self, agent: Agent, is_private: bool) -> None:
-        self.is_private = is_private
-        self.feeds: dict[str, CallFeed] = {}
-        # The offer that has withdrawn the whole connection, and that waits on behalf of the others.
-        self.stopped_by: CallFeed | None = None
-        self.is_stop_confirmed = False
-        # The connection, if its agent has refused to stop a single pattern.
-        self.lacks_stop: Connection | None = None
-        super().__init__(agent.locate, agent.timeout, self._resume, self._dispatch)
-
-    def has_room_for(self, pattern: str) -> bool:
-        return not (self.is_private or self.stopped_by or self._ended or pattern in self.feeds)
-
-    def _resume(self) -> Iterable[str]:
-        feeds = self.feeds.copy().values()
-        return [feed.request for feed in feeds if feed.is_confirmed and not feed.is_withdrawn]
-
-    def _dispatch(self, event: Any, connection: Connection) -> None:
-        if event["event"] == "finishing":
-            numbers = set(event["calls"])
-            for feed in self.feeds.copy().values():
-                feed.recall(connection, numbers)
-        elif event["event"] == "call":
-            receiver = self.feeds.get(event["pattern"])
-            if not receiver and self.is_private:
-                receiver = next(iter(self.feeds.copy().values()), None)
-            if not receiver or not receiver.receive(event, connection):
-                self.note(connection, _refusal(event["call"], "withdrawn", NOT_RUN, None, True))
 
 
 class CallFeed(Queue):
@@ -162,7 +100,7 @@ class CallFeed(Queue):
         self._reply(call, fields("reply", {"result": result}, call=call.number))
 
     def refuse(self, call: Ticket, code: str, text: str, details: str, not_run: bool) -> None:
-        self._reply(call, _refusal(call.number, code, text, json.loads(details), not_run))
+        self._reply(call, refusal(call.number, code, text, json.loads(details), not_run))
 
     def withdraw(self, timeout: int) -> Reply | None:
         """Stops accepting calls. The agent replies once every call has been answered."""
@@ -234,7 +172,7 @@ class CallFeed(Queue):
         if not self._has_room():
             text = "too many calls are waiting for the application"
             log.warn_of_limit(text)
-            self._link.note(connection, _refusal(ticket.number, "overloaded", text, None, True))
+            self._link.note(connection, refusal(ticket.number, "overloaded", text, None, True))
             return True
         with self._lock:
             if self._ended:
@@ -346,8 +284,3 @@ class CallFeed(Queue):
 
         self._check()
         self._agent.after_calls_for(call, send)
-
-
-def _refusal(number: int, code: str, text: str, details: Any, not_run: bool) -> str:
-    error = {"code": code, "message": text, "details": details, "not_run": not_run}
-    return fields("reply", call=number, error=error)
