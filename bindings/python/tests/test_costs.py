@@ -66,6 +66,26 @@ with grapevine.Node() as node:
     subprocess.run([sys.executable, "-c", script], check=True)
 
 
+@pytest.mark.parametrize("patches_threads", [False, True])
+def test_ended_threads_keep_no_descriptors_under_gevent(agent: Any, patches_threads: bool) -> None:
+    script = f"""
+from gevent import monkey
+monkey.patch_all(thread={patches_threads})
+import grapevine, os, sys, time
+def work():
+    with grapevine.attach(sys.argv[1], {LONG}) as node:
+        node.serve("cmd:work", lambda _: time.sleep(0.01))
+        node.act("cmd:work")
+work()
+before = len(os.listdir("/dev/fd"))
+for _ in range(10):
+    work()
+while len(os.listdir("/dev/fd")) > before + 4:
+    time.sleep(0.01)
+"""
+    subprocess.run([sys.executable, "-c", script, agent.control], check=True, timeout=2 * LONG)
+
+
 def test_handler_with_one_thread_keeps_it(node: Node) -> None:
     node.serve("cmd:other", lambda _: node.act("cmd:which"))
     node.serve("cmd:which", lambda _: [threading.get_ident()], threads=1)
