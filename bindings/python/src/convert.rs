@@ -16,6 +16,8 @@ use pyo3::types::{IntoPyDict, PyBytes, PyDict, PyList, PyString, PyTuple};
 use pyo3::{IntoPyObjectExt, intern};
 use serde::Serialize;
 
+use crate::collector::paused;
+
 pub(crate) type Result<T> = std::result::Result<T, Problem>;
 
 /// The Python objects that the conversions use.
@@ -123,7 +125,10 @@ impl From<std::io::Error> for Problem {
 
 impl From<Problem> for PyErr {
     fn from(problem: Problem) -> PyErr {
-        Python::attach(|py| problem.into_error(py).map_or_else(|error| error, PyErr::from_value))
+        Python::attach(|py| match paused(py, || problem.into_error(py)) {
+            Ok(error) => PyErr::from_value(error.into_bound(py)),
+            Err(error) => error,
+        })
     }
 }
 
@@ -133,7 +138,7 @@ pub(crate) fn loads(py: Python<'_>, json: &str) -> PyResult<Py<PyAny>> {
     // An escape can hide the key.
     let may_have_bytes = json.contains(BYTES_KEY) || json.contains("\\u00");
     let scan = if may_have_bytes { &imports.scan_with_bytes } else { &imports.scan };
-    Ok(scan.bind(py).call1((json, 0))?.get_item(0)?.unbind())
+    paused(py, || scan.bind(py).call1((json, 0))?.get_item(0))
 }
 
 /// Returns the bytes that `form` stands for, or else `form` itself.
@@ -168,11 +173,13 @@ pub(crate) fn plain_with_value<T: Serialize>(
 ) -> PyResult<Py<PyAny>> {
     let null = || Value::from_msgpack([rmp::Marker::Null.to_u8()]);
     let taken = field(&mut data).map(|field| std::mem::replace(field, null()));
-    let form = plain(py, &data)?;
-    if let Some(taken) = taken {
-        form.bind(py).set_item(intern!(py, "value"), value(py, &taken)?)?;
-    }
-    Ok(form)
+    paused(py, || {
+        let form = plain(py, &data)?;
+        if let Some(taken) = taken {
+            form.bind(py).set_item(intern!(py, "value"), value(py, &taken)?)?;
+        }
+        Ok(form)
+    })
 }
 
 fn value<'py>(py: Python<'py>, value: &Value) -> PyResult<Bound<'py, PyAny>> {
@@ -245,8 +252,10 @@ pub(crate) fn entry(py: Python<'_>, entry: &Entry) -> PyResult<Py<PyAny>> {
     let peer = entry.peer.to_string();
     let name = entry.name.to_string();
     let ttl = entry.ttl.map(|ttl| ttl.as_secs_f64());
-    let fields = (peer, &*entry.key, value(py, &entry.value)?, entry.version, ttl, name);
-    imports.new_tuple.call1(py, (&imports.entry, fields))
+    paused(py, || {
+        let fields = (peer, &*entry.key, value(py, &entry.value)?, entry.version, ttl, name);
+        imports.new_tuple.call1(py, (&imports.entry, fields))
+    })
 }
 
 /// Creates what a `grapevine.Watch` yields.
@@ -256,13 +265,25 @@ pub(crate) fn change(py: Python<'_>, change: &Change) -> PyResult<Py<PyAny>> {
         Change::Updated(_) => intern!(py, "updated"),
         Change::Removed(_) => intern!(py, "removed"),
     };
-    (kind, entry(py, change.entry())?).into_py_any(py)
+    paused(py, || Ok((kind, entry(py, change.entry())?)))
 }
 
 /// Creates a `grapevine.Message`.
 pub(crate) fn message(py: Python<'_>, message: &TopicMessage) -> PyResult<Py<PyAny>> {
     let imports = Imports::get(py)?;
     let peer = message.peer.to_string();
-    let fields = (&*message.topic, peer, message.name.to_string(), value(py, &message.value)?);
-    imports.new_tuple.call1(py, (&imports.message, fields))
+    let name = message.name.to_string();
+    paused(py, || {
+        let fields = (&*message.topic, peer, name, value(py, &message.value)?);
+        imports.new_tuple.call1(py, (&imports.message, fields))
+    })
+}
+
+/// Creates a list of what `convert` makes of each item.
+pub(crate) fn list<T>(
+    py: Python<'_>,
+    items: impl IntoIterator<Item = T>,
+    convert: impl Fn(Python<'_>, T) -> PyResult<Py<PyAny>>,
+) -> PyResult<Py<PyAny>> {
+    paused(py, || items.into_iter().map(|item| convert(py, item)).collect::<PyResult<Vec<_>>>())
 }

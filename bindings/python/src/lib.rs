@@ -9,6 +9,7 @@
 
 mod board;
 mod calling;
+mod collector;
 mod convert;
 // A symlink, because the source package leaves out files that are outside the crate.
 #[allow(unsafe_code)]
@@ -30,7 +31,7 @@ use log::LevelFilter;
 use pyo3::prelude::*;
 
 use board::{Bell, Board, Seat};
-use convert::{Result, untagged};
+use convert::{Problem, Result, untagged};
 use member::Member;
 use source::{Kind, Source};
 use task::{Completions, Descriptor, Task};
@@ -38,15 +39,17 @@ use walk::{Packed, Walk};
 
 /// The names of all settings as keyword arguments, each with the form of its value.
 #[pyfunction]
-fn settings() -> BTreeMap<String, &'static str> {
-    Settings::all().map(|setting| (setting.name.replace('.', "_"), setting.form)).collect()
+fn settings(py: Python<'_>) -> PyResult<Py<PyAny>> {
+    let forms = Settings::all().map(|setting| (setting.name.replace('.', "_"), setting.form));
+    collector::paused(py, || Ok(forms.collect::<BTreeMap<_, _>>()))
 }
 
 /// The timeout in milliseconds that a pattern sets, and whether it makes the call idempotent.
 #[pyfunction]
-fn directives(pattern: &str) -> Result<(Option<f64>, bool)> {
-    let message = grapevine_service::message(pattern, None)?;
-    Ok((message.timeout().map(|timeout| timeout.as_secs_f64() * 1e3), message.is_idempotent()))
+fn directives(py: Python<'_>, pattern: &str) -> PyResult<Py<PyAny>> {
+    let message = grapevine_service::message(pattern, None).map_err(Problem::from)?;
+    let timeout = message.timeout().map(|timeout| timeout.as_secs_f64() * 1e3);
+    collector::paused(py, || Ok((timeout, message.is_idempotent())))
 }
 
 /// The form in which an agent names a pattern, unless the pattern is invalid.
@@ -102,10 +105,17 @@ fn main(py: Python<'_>, words: Vec<OsString>) -> u8 {
 
 #[pymodule]
 mod _native {
+    use pyo3::prelude::*;
+
     #[pymodule_export]
     use super::{
         Bell, Board, Completions, Descriptor, Member, Packed, Seat, Source, Task, Walk, canonical,
         check_control, default_control, directives, main, real_time, reserve_standard_streams,
         settings, take_log, untagged,
     };
+
+    #[pymodule_init]
+    fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
+        crate::collector::prepare(module.py())
+    }
 }

@@ -12,6 +12,7 @@ use grapevine_service::Service;
 use pyo3::exceptions::{PyRecursionError, PyValueError};
 use pyo3::prelude::*;
 
+use crate::collector::paused;
 use crate::convert::{Problem, Result, loads};
 use crate::owned::Owned;
 
@@ -119,11 +120,12 @@ impl Completions {
     }
 
     /// Returns the numbers of the tasks that have ended since the last time, if there are any.
-    fn take(&self) -> Result<Option<Vec<u64>>> {
+    fn take(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let queue = self.0.get()?;
         queue.signal.clear();
-        let mut ended = queue.ended.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok((!ended.is_empty()).then(|| std::mem::take(&mut *ended)))
+        let ended =
+            std::mem::take(&mut *queue.ended.lock().unwrap_or_else(PoisonError::into_inner));
+        paused(py, || Ok((!ended.is_empty()).then_some(ended)))
     }
 }
 

@@ -8,13 +8,18 @@ use grapevine_cluster::Value;
 use grapevine_cluster::support::{BYTES_KEY, INTEGER_TOO_LARGE, MAX_VALUE_BYTES};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use pyo3::sync::critical_section::with_critical_section;
 use pyo3::types::{PyBool, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple};
 
+use crate::collector::paused;
 use crate::convert::{Problem, bytes_of_base64};
 use crate::output::{Container, Json, MessagePack, Output};
 
-/// No call or value can be nested this deeply, so this only catches cycles.
+/// No call or value can be nested this deeply.
 const MAX_DEPTH: usize = 128;
+/// How often an object may be among the open containers. Once is not enough, because an encoder may
+/// end a cycle by returning a reference for an object that it has seen.
+const MAX_LAPS: usize = 2;
 /// The library checks the nesting of a value that is deeper than this. Its limit is higher.
 const SHALLOW: usize = 32;
 /// A value of up to this size is written whatever the limit, so that the error has its exact size.
@@ -52,6 +57,11 @@ struct Progress {
     /// Where the next replacement goes.
     paused_at: Place,
     foreign: Option<Py<PyAny>>,
+    /// The application's object that the next item replaces.
+    replaced: Option<Py<PyAny>>,
+    /// The application's object for each open container. Going round a cycle until `MAX_DEPTH`
+    /// would take that many times the memory.
+    ancestors: Vec<Py<PyAny>>,
     deepest: usize,
     /// The MessagePack is at least this long.
     bytes: usize,
@@ -94,18 +104,25 @@ impl Walk {
 
     /// Starts with `object`, or goes on with it in place of the foreign one. Returns the result, or
     /// `None` at the next foreign object. An encoder's result counts as one level deeper.
-    fn resume(
-        &mut self,
-        object: Bound<'_, PyAny>,
-        is_from_encoder: bool,
-    ) -> PyResult<Option<Py<PyAny>>> {
+    fn resume(&mut self, object: Bound<'_, PyAny>, is_from_encoder: bool) -> PyResult<Py<PyAny>> {
         let py = object.py();
-        let Walk { format, progress } = self;
-        let mut place = progress.paused_at;
+        let mut place = self.progress.paused_at;
         if is_from_encoder {
             place.depth += 1;
         }
-        progress.steps.push(Step::Item(object.unbind(), place));
+        self.progress.steps.push(Step::Item(object.unbind(), place));
+        paused(py, || self.run(py))
+    }
+
+    /// Takes the object that the walk has paused at.
+    fn foreign(&mut self) -> Option<Py<PyAny>> {
+        self.progress.foreign.take()
+    }
+}
+
+impl Walk {
+    fn run(&mut self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
+        let Walk { format, progress } = self;
         match format {
             Format::MessagePack(output) => progress.advance(py, output)?,
             Format::Json(output) => progress.advance(py, output)?,
@@ -127,19 +144,14 @@ impl Walk {
         }))
     }
 
-    /// Takes the object that the walk has paused at.
-    fn foreign(&mut self) -> Option<Py<PyAny>> {
-        self.progress.foreign.take()
-    }
-}
-
-impl Walk {
     fn new(format: Format, is_call: bool, limit: Option<usize>) -> Walk {
         let progress = Progress {
             is_call,
             steps: Vec::new(),
             paused_at: Place::default(),
             foreign: None,
+            replaced: None,
+            ancestors: Vec::new(),
             deepest: 0,
             bytes: 0,
             limit,
@@ -154,13 +166,18 @@ impl Progress {
         while let Some(step) = self.steps.pop() {
             match step {
                 Step::Key(key) => output.key(text_of(&self.utf8(&key.into_bound(py))?)?)?,
-                Step::Close(container) => output.close(container),
+                Step::Close(container) => {
+                    self.ancestors.pop();
+                    output.close(container);
+                }
                 Step::Item(object, place) => {
                     if let Some(foreign) = self.write(object.into_bound(py), place, output)? {
+                        self.replaced.get_or_insert_with(|| foreign.clone().unbind());
                         self.foreign = Some(foreign.unbind());
                         self.paused_at = place;
                         break;
                     }
+                    self.replaced = None;
                 }
             }
         }
@@ -197,13 +214,15 @@ impl Progress {
             }
             output.float(number.value())?;
         } else if let Some(dict) = exactly::<PyDict>(&object) {
-            if !self.push_pairs(dict, place)? {
+            let Some(len) = with_critical_section(dict, || self.push_pairs(dict, place))? else {
                 return Ok(Some(object));
-            }
-            output.open(Container::Map, dict.len())?;
+            };
+            self.enter(object)?;
+            output.open(Container::Map, len)?;
         } else if let Some(list) = exactly::<PyList>(&object) {
-            self.push_items(list.iter(), place)?;
-            output.open(Container::List, list.len())?;
+            let len = with_critical_section(list, || self.push_items(list.iter(), place))?;
+            self.enter(object)?;
+            output.open(Container::List, len)?;
         } else if let Some(truth) = exactly::<PyBool>(&object) {
             output.boolean(truth.is_true())?;
         } else if object.is_none() {
@@ -212,45 +231,62 @@ impl Progress {
             self.count(bytes.as_bytes().len())?;
             output.bytes(bytes.as_bytes())?;
         } else if let Some(tuple) = exactly::<PyTuple>(&object).filter(|_| self.is_call) {
-            self.push_items(tuple.iter(), place)?;
-            output.open(Container::List, tuple.len())?;
+            let len = self.push_items(tuple.iter(), place)?;
+            self.enter(object)?;
+            output.open(Container::List, len)?;
         } else {
             return Ok(Some(object));
         }
         Ok(None)
     }
 
+    /// Notes that a container is open, unless that shows a cycle.
+    fn enter(&mut self, container: Bound<'_, PyAny>) -> PyResult<()> {
+        let original = self.replaced.take().unwrap_or_else(|| container.unbind());
+        if self.ancestors.iter().filter(|it| it.is(&original)).count() >= MAX_LAPS {
+            return Err(PyValueError::new_err(TOO_DEEP));
+        }
+        self.ancestors.push(original);
+        Ok(())
+    }
+
+    /// Returns the number of items. Without the GIL, the container's own length may differ as soon
+    /// as its critical section ends.
     fn push_items<'py>(
         &mut self,
         items: impl DoubleEndedIterator<Item = Bound<'py, PyAny>> + ExactSizeIterator,
         outer: Place,
-    ) -> PyResult<()> {
+    ) -> PyResult<usize> {
         self.count(items.len())?;
         let place = Place { depth: outer.depth + 1, is_tagged: false };
         self.steps.push(Step::Close(Container::List));
+        let start = self.steps.len();
         self.steps.extend(items.rev().map(|item| Step::Item(item.unbind(), place)));
-        Ok(())
+        Ok(self.steps.len() - start)
     }
 
-    /// Returns `false`, and changes nothing, if a key is foreign.
-    fn push_pairs(&mut self, dict: &Bound<'_, PyDict>, outer: Place) -> PyResult<bool> {
+    /// Returns the number of pairs. If a key is foreign, it returns `None` and changes nothing.
+    fn push_pairs(&mut self, dict: &Bound<'_, PyDict>, outer: Place) -> PyResult<Option<usize>> {
         self.check_room(2 * dict.len())?;
         let start = self.steps.len();
-        let has_one_key = dict.len() == 1;
+        let place = Place { depth: outer.depth + 1, is_tagged: false };
+        // Anything that could wait for another lock would suspend the critical section.
         for (key, item) in dict {
             let Ok(key) = key.cast_into_exact::<PyString>() else {
                 self.steps.truncate(start);
-                return Ok(false);
+                return Ok(None);
             };
-            let place =
-                Place { depth: outer.depth + 1, is_tagged: has_one_key && key == BYTES_KEY };
             self.steps.push(Step::Key(key.unbind()));
             self.steps.push(Step::Item(item.unbind(), place));
         }
+        if let [Step::Key(key), Step::Item(_, place)] = &mut self.steps[start..] {
+            place.is_tagged = key.bind(dict.py()) == BYTES_KEY;
+        }
+        let len = (self.steps.len() - start) / 2;
         self.steps.push(Step::Close(Container::Map));
         self.steps[start..].reverse();
-        self.count(2 * dict.len())?;
-        Ok(true)
+        self.count(2 * len)?;
+        Ok(Some(len))
     }
 
     fn utf8<'py>(&mut self, text: &Bound<'py, PyString>) -> PyResult<Bound<'py, PyBytes>> {

@@ -5,13 +5,19 @@ from __future__ import annotations
 import base64
 import collections
 import enum
+import gc
 import json
 import math
 import random
 import struct
+import subprocess
+import sys
+import threading
+import time
 import tracemalloc
 import types
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, Callable
 
 import pytest
@@ -189,6 +195,110 @@ def test_encoder_may_change_the_list_that_is_being_written() -> None:
     with Node(encoder=lambda _: items.clear()) as node:
         node["k"] = items
         assert node["k"] == [None, 1, 2]
+
+
+@pytest.mark.parametrize("kind", [list, dict])
+def test_other_threads_may_change_the_data_that_is_being_written(kind: type) -> None:
+    data = kind()
+    has_ended = threading.Event()
+    full = {str(number): 1 for number in range(50)}
+
+    def change() -> None:
+        while not has_ended.is_set():
+            for key in full:
+                data.append(key) if kind is list else data.setdefault(key, 1)
+            data.clear()
+
+    write_json = writer(_native.Walk.call, None, True)
+    threads = [threading.Thread(target=change) for _ in range(2)]
+    with Node() as node:
+        for thread in threads:
+            thread.start()
+        try:
+            end = time.monotonic() + 2
+            while time.monotonic() < end:
+                node["k"] = [data, "end"]
+                for copy, last in node["k"], json.loads(write_json([data, "end"])):
+                    assert type(copy) is kind and set(copy) <= set(full) and last == "end"
+        finally:
+            has_ended.set()
+            for thread in threads:
+                thread.join()
+
+
+@pytest.mark.parametrize(
+    "cycle",
+    [
+        "data = [0] * 300_000; data.insert(0, data)",
+        "data = {'rows': ['text'] * 300_000}; data['self'] = data",
+        "data = collections.UserList([0] * 300_000); data.insert(0, data)",
+    ],
+)
+def test_cycle_is_refused_in_little_memory(cycle: str) -> None:
+    script = f"""
+import collections, grapevine, resource, sys
+def peak():
+    return resource.getrusage(0).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+{cycle}
+with grapevine.Node(encoder=list) as node:
+    before = peak()
+    try:
+        node.act("cmd:a", {{"data": data}})
+    except ValueError as error:
+        sys.exit("contains itself" not in str(error) or peak() - before > 60 << 20)
+sys.exit("it was accepted")
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)
+
+
+def test_encoder_may_end_a_cycle_and_data_may_repeat() -> None:
+    item = object()
+    row = [1]
+    results = iter([{"self": item}, {"reference": 0}])
+    with Node(encoder=lambda _: next(results)) as node:
+        node["k"] = [item, row, row, row]
+        assert node["k"] == [{"self": {"reference": 0}}, [1], [1], [1]]
+
+
+def test_collector_never_runs_inside_the_native_module(other: Node) -> None:
+    """A finalizer could release the GIL there, and at exit, that would abort the process."""
+    value = [{"a": [number]} for number in range(200)]
+    member = other._member
+    streams = [other.watch("k"), other.shared.watch(), other.topic("t").subscribe()]
+    other["k"] = other.shared["k"] = value
+    other.topic("t").publish(value)
+    uses = [
+        partial(member.get, "k", None),
+        partial(member.find, ""),
+        partial(member.find_key, "k"),
+        partial(member.shared_get, "k"),
+        partial(member.shared_list, ""),
+        partial(member.members, "{}"),
+        partial(_native.directives, "cmd:a"),
+        member.identity,
+        member.health,
+        member.stats,
+        *(stream._source.take for stream in streams),
+    ]
+    interrupted = []
+
+    def call(use: Callable[[], Any]) -> Any:
+        return use()
+
+    def notice(_phase: str, _info: Any) -> None:
+        if sys._getframe(1).f_code is call.__code__ and sys.version_info < (3, 12):
+            interrupted.append(sys._getframe(1).f_locals["use"])
+
+    threshold = gc.get_threshold()
+    gc.callbacks.append(notice)
+    gc.set_threshold(1)
+    try:
+        for use in uses:
+            call(use)
+    finally:
+        gc.set_threshold(*threshold)
+        gc.callbacks.remove(notice)
+    assert not interrupted and gc.isenabled()
 
 
 def test_endless_encoder_is_an_error() -> None:
