@@ -111,6 +111,8 @@ jobs:
         with: { name: packages, path: target/dist }
       - run: packaging/try cli wheel npm sdist crates
       - run: PYTHON=python3.14t packaging/try wheel
+      - run: DIST=$PWD/target/dist .ci/python-free-threaded
+        if: runner.os == 'Linux'
       - name: Install on Alpine
         if: runner.os == 'Linux'
         run: >-
