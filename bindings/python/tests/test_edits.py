@@ -22,7 +22,6 @@ from conftest import LONG, ROOT, code_of, free_address, until
 from grapevine import Error, Node, Removal, attach
 
 ROWS = json.loads((ROOT / "tests/front_ends.json").read_bytes())["conditions"]
-LATE = {"error": {"code": "timed_out", "message": "too late", "not_run": True}}
 
 
 def error_of(work, *arguments, **options):
@@ -270,7 +269,7 @@ def test_copy_has_the_version_of_a_write_that_kept_the_value(agent):
         assert (entry.version, entry.note) == (written.version, "again")
 
 
-@pytest.mark.parametrize(("patience", "timeout"), [(100 * LONG, 0.1), (2, None)])
+@pytest.mark.parametrize(("patience", "timeout"), [(100 * LONG, 0.1), (2, 3)])
 def test_abandoned_write_does_not_start_when_the_agent_thaws(agent, patience, timeout):
     with attach(agent.control, LONG) as first:
         first.shared.set("k", "off", timeout=LONG)
@@ -285,7 +284,7 @@ def test_abandoned_write_does_not_start_when_the_agent_thaws(agent, patience, ti
         assert node.shared["k"] == "off"
 
 
-def test_writes_wait_in_order_for_a_join_that_outlasts_their_deadline(agent):
+def test_writes_wait_in_order_for_a_join_that_outlasts_the_patience(agent):
     async def main():
         writes = [node.shared.set_async("k", number, timeout=LONG) for number in range(5)]
         writing = asyncio.gather(*writes)
@@ -303,11 +302,13 @@ def test_writes_wait_in_order_for_a_join_that_outlasts_their_deadline(agent):
 
 
 class FakeAgent:
-    """Answers reads by itself, and leaves the writes to the test."""
+    """Answers health checks by itself, and leaves the writes to the test."""
 
     def __init__(self, path):
         self.path = path
         self.health = {"health": "ready", "call_timeout_ms": 1, "peer": "a", "name": "a"}
+        self.health.update(ready=True, features=["shared_edits"])
+        self.is_silent = False
         self.writes = queue.Queue()
         self.listener = socket.socket(socket.AF_UNIX)
         self.listener.bind(path)
@@ -326,10 +327,8 @@ class FakeAgent:
                 self.receive(json.loads(line))
 
     def receive(self, request):
-        if request["do"] == "health":
+        if request["do"] == "health" and not self.is_silent:
             self.reply(request, self.health)
-        elif request["do"] == "shared_get":
-            self.reply(request, {"key": "k", "value": 1, "writer": "a", "written_ms": 0})
         elif request["do"] in ("shared_set", "shared_delete", "retire"):
             self.writes.put(request)
 
@@ -356,23 +355,16 @@ def fake(agent):
     fake.listener.close()
 
 
-def test_older_agent_gets_no_deadline_and_no_write_without_its_condition(fake):
-    with attach(fake.path, LONG) as node, ThreadPoolExecutor() as pool:
-        version = node.shared.entry("k").version
-        for option in {"if_version": version}, {"if_absent": True}, {"note": ""}:
-            error = error_of(node.shared.set, "k", 2, **option)
+def test_agent_without_shared_edits_gets_no_write_and_no_offer(fake):
+    with attach(fake.path, LONG) as node:
+        fake.replace([])
+        for work in node.shared.delete, node.retire, node.offer:
+            error = error_of(work, "cmd:a")
             assert error.code == "bad_request" and error.not_run and "upgrade" in error.text
-        for features in ["shared_edits"], []:
-            fake.replace(features)
-            deleting = pool.submit(node.shared.delete, "k", timeout=LONG)
-            request = fake.next_write()
-            assert request["do"] == "shared_delete" and ("deadline_ms" in request) == bool(features)
-            fake.reply(request, {})
-            deleting.result(LONG)
+        assert node.health() and fake.writes.empty()
 
 
 def test_older_agent_gets_no_deadline_for_a_retirement_and_may_not_know_the_pattern(fake):
-    fake.health["features"] = ["shared_edits"]
     with attach(fake.path, LONG) as node, ThreadPoolExecutor() as pool:
         retiring = pool.submit(code_of, node.retire, "cmd:none")
         request = fake.next_write()
@@ -381,15 +373,31 @@ def test_older_agent_gets_no_deadline_for_a_retirement_and_may_not_know_the_patt
         assert retiring.result(LONG) == "unknown_pattern"
 
 
-def test_late_write_is_not_sent_again_after_a_later_one(fake):
-    fake.health["features"] = ["shared_edits"]
+def test_deadline_of_a_write_follows_its_timeout_rather_than_the_patience(fake, caplog):
     with attach(fake.path, 3) as node, ThreadPoolExecutor() as pool:
-        earlier = pool.submit(code_of, node.shared.set, "k", 1, timeout=LONG)
-        first = fake.next_write()
-        later = pool.submit(node.shared.set, "k", 2, timeout=LONG)
-        second = fake.next_write()
-        until(lambda: time.time() * 1000 > first["deadline_ms"] + 10)
-        fake.reply(first, LATE)
-        fake.reply(second, {"version": "v2"})
-        assert earlier.result(LONG) == "timed_out" and later.result(LONG).version == "v2"
-        assert fake.writes.empty()
+        begun = time.time()
+        writing = pool.submit(node.shared.set, "k", 1, timeout=10 * LONG)
+        request = fake.next_write()
+        left = request["timeout_ms"] / 1000
+        assert 9 * LONG < left <= 10 * LONG
+        assert begun - 0.01 < request["deadline_ms"] / 1000 - left - 0.5 < time.time() + 0.01
+        fake.is_silent = True
+        until(lambda: "fail at once" in caplog.text)
+        assert error_of(node.shared.set, "k", 2, timeout=10 * LONG).not_run
+        fake.reply(request, {"version": "v1"})
+        assert writing.result(LONG).version == "v1"
+
+
+def test_unanswered_write_fails_half_a_second_after_its_deadline(fake):
+    with attach(fake.path, LONG) as node:
+        error = error_of(node.shared.set, "k", 1, timeout=2)
+        assert time.time() > fake.next_write()["deadline_ms"] / 1000 + 0.49
+        assert (error.code, error.not_run) == ("no_agent", False)
+
+
+def test_late_write_is_not_sent_again(fake):
+    with attach(fake.path, LONG) as node, ThreadPoolExecutor() as pool:
+        writing = pool.submit(code_of, node.shared.set, "k", 1, timeout=LONG)
+        late = {"code": "timed_out", "message": "too late", "not_run": True}
+        fake.reply(fake.next_write(), {"error": late})
+        assert writing.result(LONG) == "timed_out" and fake.writes.empty()

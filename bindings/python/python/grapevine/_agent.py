@@ -33,7 +33,7 @@ from ._outages import MainLink
 from ._types import Entry, Error, Terms, entry_of, milliseconds, reported
 from ._values import dumps
 from ._waiting import Reply, take
-from ._writes import RetireRequest, SharedWriteRequest
+from ._writes import EDITS, RetireRequest, SharedWriteRequest, too_old
 
 # How long a leave waits for queued calls to start, and for a request to reach an agent.
 STARTING_TIME = 1.0
@@ -202,7 +202,10 @@ class Agent:
     def is_leaving(self) -> bool:
         return self._phase > Phase.RUNNING
 
-    # The link's thread calls the next five methods.
+    # The link's thread calls the next six methods.
+
+    def confirm_offers(self) -> list[Reply]:
+        return [link.confirm(self.reply_time) for link in self.offers.links.copy()]
 
     def greet(self) -> Iterable[str]:
         yield from in_parts("restore", self._own_entries())
@@ -325,14 +328,14 @@ class Agent:
 
     def subscribe_topic(self, topic: str) -> Feed:
         start = partial(MessageFeed, self, fields("subscribe", topic=topic))
-        feed = self._open(start, waits_for_join=True)
+        feed = self._open(start, self._wait_for_join)
         self._subscriptions[id(feed)] = feed
         return feed
 
-    def offer(self, pattern: str, has_handler: bool, fallback: bool) -> CallFeed:
+    def offer(self, pattern: str, _has_handler: bool, fallback: bool) -> CallFeed:
         notice_fork()
         self._refuse_from(Phase.DRAINING)
-        return self._open(partial(CallFeed, self, pattern, has_handler, fallback))
+        return self._open(partial(CallFeed, self, pattern, fallback), _check_version)
 
     def retire(self, pattern: str, _timeout: int) -> Reply:
         """Like any request, it waits for the join for as long as `attach` has allowed."""
@@ -450,16 +453,24 @@ class Agent:
     def _follow(self, kind: type[Feed], request: str) -> Feed:
         return self._open(partial(kind, self, request))
 
-    def _open(self, start: Callable[[bool], Opened], waits_for_join: bool = False) -> Opened:
-        """`start` opens a stream or an offer, and takes whether it is deferred."""
+    def _open(
+        self, start: Callable[[bool], Opened], prepare: Callable[[Any], None] = lambda _: None
+    ) -> Opened:
+        """`start` opens a stream or an offer, and takes whether it is deferred.
+
+        If it isn't, `prepare` first gets the agent's health.
+        """
         check_thread_is_safe()
         with self._unless_optional():
             # Only the main link knows for how long an outage has lasted.
-            if self._ask(fields("health"))["health"] == "joining" and waits_for_join:
-                # The agent confirms only once it has joined, which would look like silence.
-                self._query("services")
+            prepare(self._ask(fields("health")))
             return start(False)
         return start(True)
+
+    def _wait_for_join(self, health: Any) -> None:
+        """The agent confirms a subscription once it has joined, which would look like silence."""
+        if health["health"] == "joining":
+            self._query("services")
 
     @contextlib.contextmanager
     def _unless_optional(self) -> Iterator[None]:
@@ -581,6 +592,11 @@ class Agent:
         alive = [(key, own) for key, own in self._own.items() if own.expires > now]
         for _, keys in itertools.groupby(alive, lambda pair: pair[1].stamp):
             yield ",".join(entry(key, own) for key, own in keys)
+
+
+def _check_version(health: Any) -> None:
+    if EDITS not in health.get("features", ()):
+        raise too_old()
 
 
 def _warn_if_threads_stall() -> None:

@@ -1,7 +1,8 @@
 """Decides which link carries which offer, and hands each incoming call to its offer.
 
 Offers share their links, so that a pattern costs no thread and no connection. The agent allows a
-pattern once per connection, so a process that offers it twice needs two links.
+pattern once per connection, so a process that offers it twice needs two links. A large call or
+result holds up whatever is behind it, so an offer that has one moves to a link for large calls.
 """
 
 from __future__ import annotations
@@ -10,14 +11,15 @@ import threading
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from ._link import Connection, Link, fields
+from ._link import Connection, Link, Request, fields
+from ._waiting import Reply
 
 if TYPE_CHECKING:
     from ._agent import Agent
     from ._offers import CallFeed
 
-# How many offers may have a link to themselves.
-MAX_PRIVATE_LINKS = 16
+# Beyond this many links, large offers share them, which leaves connections for the streams.
+MAX_LARGE_LINKS = 64
 NOT_RUN = "the application has withdrawn this pattern; the action was not run"
 
 
@@ -35,30 +37,46 @@ class Offers:
     def feeds(self) -> list[CallFeed]:
         return [feed for link in self.links.copy() for feed in link.feeds.copy().values()]
 
-    def place(self, feed: CallFeed, prefers_own: bool) -> OfferLink:
+    def place(self, pattern: str, is_large: bool) -> OfferLink:
         """Finds a link for an offer. The caller holds the lock."""
-        is_private = prefers_own and sum(it.is_private for it in self.links) < MAX_PRIVATE_LINKS
-        for link in self.links:
-            if not is_private and link.has_room_for(feed.pattern):
-                return link
-        link = OfferLink(self._agent, is_private)
+        alike = [link for link in self.links if link.is_large == is_large]
+        usable = [link for link in alike if link.has_room_for(pattern)]
+        if usable and (not is_large or len(alike) >= MAX_LARGE_LINKS):
+            return min(usable, key=lambda link: len(link.feeds))
+        link = OfferLink(self._agent, is_large)
         self.links.append(link)
         return link
 
+    def close_if_unused(self, link: OfferLink) -> bool:
+        """The caller holds the lock."""
+        is_unused = not link.feeds and not link.guests
+        if is_unused:
+            self.links.remove(link)
+            link.close()
+        return is_unused
+
 
 class OfferLink(Link):
-    def __init__(self, agent: Agent, is_private: bool) -> None:
-        self.is_private = is_private
+    def __init__(self, agent: Agent, is_large: bool) -> None:
+        self.is_large = is_large
+        self._lock = agent.offers.lock
         self.feeds: dict[str, CallFeed] = {}
+        # The offers that are moving in or out. They get calls, but aren't repeated to a new agent.
+        self.guests: dict[str, CallFeed] = {}
         # The offer that has withdrawn the whole connection, and that waits on behalf of the others.
         self.stopped_by: CallFeed | None = None
         self.is_stop_confirmed = False
-        # The connection, if its agent has refused to stop a single pattern.
-        self.lacks_stop: Connection | None = None
         super().__init__(agent.locate, agent.timeout, self._resume, self._dispatch)
 
     def has_room_for(self, pattern: str) -> bool:
-        return not (self.is_private or self.stopped_by or self._ended or pattern in self.feeds)
+        is_taken = pattern in self.feeds or pattern in self.guests
+        return not (self.stopped_by or self._ended or is_taken)
+
+    def confirm(self, wait: float) -> Reply:
+        """The reply comes once the agent that is running now has all offers of this link."""
+        request = Request(fields("health"), wait)
+        request.patience = threading.TIMEOUT_MAX
+        return self.submit(request)
 
     def _resume(self) -> Iterable[str]:
         feeds = self.feeds.copy().values()
@@ -67,13 +85,12 @@ class OfferLink(Link):
     def _dispatch(self, event: Any, connection: Connection) -> None:
         if event["event"] == "finishing":
             numbers = set(event["calls"])
-            for feed in self.feeds.copy().values():
+            for feed in {**self.guests, **self.feeds}.values():
                 feed.recall(connection, numbers)
         elif event["event"] == "call":
-            receiver = self.feeds.get(event["pattern"])
-            if not receiver and self.is_private:
-                receiver = next(iter(self.feeds.copy().values()), None)
-            if not receiver or not receiver.receive(event, connection):
+            with self._lock:
+                receiver = self.feeds.get(event["pattern"]) or self.guests.get(event["pattern"])
+            if not receiver or not receiver.receive(event, self, connection):
                 self.note(connection, refusal(event["call"], "withdrawn", NOT_RUN, None, True))
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import collections
 import contextlib
 import json
-import re
 import threading
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Callable, NamedTuple
@@ -15,7 +14,7 @@ from ._feeds import WAITING, Queue
 from ._forks import notice_fork
 from ._link import LINE, REPLY_TIME, Connection, Request, fields
 from ._log import log
-from ._offer_links import NOT_RUN, refusal
+from ._offer_links import NOT_RUN, OfferLink, refusal
 from ._types import Error
 from ._waiting import Reply, take
 
@@ -26,13 +25,17 @@ if TYPE_CHECKING:
 WAITING_CALL_BYTES = 256 << 20
 # How long a pattern stays offered after its last worker exits, so a replacement can take over.
 LINGER_MS = 5000
-LONG_NUMBER = re.compile(r"\d{16}")
+# A call or a result of this size makes its offer move to a link for large calls.
+LARGE_BYTES = 128 << 10
+# The longest that an agent waits for the answers after a withdrawal.
+MAX_WAIT_MS = 3_600_000
 MAY_HAVE_RUN = "the application serving this pattern has withdrawn it; the action may have run"
 
 
 class Ticket(NamedTuple):
     """Names an incoming call. The next agent uses the same numbers for other calls."""
 
+    link: OfferLink
     connection: Connection
     number: int
     # In seconds since 1970.
@@ -57,15 +60,12 @@ class OfferRequest(Request):
 
 
 class CallFeed(Queue):
-    def __init__(
-        self, agent: Agent, pattern: str, has_handler: bool, fallback: bool, is_deferred: bool
-    ) -> None:
+    def __init__(self, agent: Agent, pattern: str, fallback: bool, is_deferred: bool) -> None:
         """A deferred offer doesn't wait for the agent, but begins as if that had restarted."""
         self._bell: _native.Bell | None = None
         super().__init__()
         # As in the agent's calls. The agent says what is wrong with an invalid one.
-        canonical = _native.canonical(pattern)
-        self.pattern = canonical or pattern
+        self.pattern = _native.canonical(pattern) or pattern
         # An older agent refuses `fallback`, even if it is false.
         self.request = fields(
             "serve", pattern=pattern, worker=agent.worker, fallback=fallback or None
@@ -79,12 +79,12 @@ class CallFeed(Queue):
         # The calls that have no answer yet, read or not.
         self._unanswered: set[Ticket] = set()
         self._failing_over: set[Ticket] = set()
-        # An application that reads its own calls withdraws its offers one by one as it stops, and
-        # some agents can only stop a whole connection. An agent of another version may also spell
-        # a pattern differently, which doesn't matter if it is the only one.
-        prefers_own = not has_handler or not canonical or bool(LONG_NUMBER.search(canonical))
+        self._is_large = False
+        # During a move, the link that the offer is moving to, and then the one that it has left.
+        self._second_link: OfferLink | None = None
+        self._is_leaving_second_link = False
         with self._offers.lock:
-            self._link = self._offers.place(self, prefers_own)
+            self._link = self._offers.place(self.pattern, is_large=False)
             self._link.feeds[self.pattern] = self
         try:
             self._begin()
@@ -109,11 +109,10 @@ class CallFeed(Queue):
             is_whole = self._withdraw_here()
         if is_whole and self._link.stopped_by is not self:
             return None
-        connection = self._link.connection
-        if not connection or self._agent.is_down():
+        if not self._link.connection or self._agent.is_down():
             return None
         pattern = None if is_whole else self.pattern
-        stop = None if is_whole or connection is self._link.lacks_stop else True
+        stop = None if is_whole else True
         text = fields(
             "withdraw", pattern=pattern, stop=stop, linger_ms=LINGER_MS, timeout_ms=timeout
         )
@@ -123,14 +122,13 @@ class CallFeed(Queue):
         request.is_cancelable = False
         # A shutdown begins with such a request, so it notices a frozen agent.
         request.is_prompt = timeout == 0
-        if stop:
-            request.listen(lambda: self._withdraw_if_refused(request, connection))
         return self._link.submit(request)
 
     def waiting(self) -> int:
         """Also counts calls from an agent that has gone, because accepted messages must run."""
         self._check()
-        return len(self.unanswered())
+        # Until a move is complete, a call may be on its way over the second link.
+        return len(self.unanswered()) or (1 if self._second_link else 0)
 
     def unanswered(self) -> list[Ticket]:
         now = _native.real_time()
@@ -153,26 +151,27 @@ class CallFeed(Queue):
                 return
             self._give_back(self._take_unread(lambda _: True))
             # A connection that stays open doesn't tell the agent that these calls are lost.
-            if len(self._link.feeds) > 1:
+            if len(self._link.feeds) > 1 or self._link.guests or self._second_link:
                 for call in self.unanswered():
                     self.refuse(call, "connection_lost", MAY_HAVE_RUN, "null", False)
             self._close_queue("closed")
         self._hang_up()
         self._link.join()
 
-    def receive(self, event: Any, connection: Connection) -> bool:
+    def receive(self, event: Any, link: OfferLink, connection: Connection) -> bool:
         """Queues or refuses a call. Returns False if the offer has ended."""
         deadline = event["deadline_ms"] / 1000
         is_early = not (self._is_withdrawal_confirmed or self._link.is_stop_confirmed)
-        ticket = Ticket(connection, event["call"], deadline, "must_run" in event, is_early)
+        ticket = Ticket(link, connection, event["call"], deadline, "must_run" in event, is_early)
         event["ticket"] = ticket
+        self._move_if_large(event[LINE])
         if len(self._unanswered) >= WAITING or not self._has_room():
             self._forget_expired()
         # The link must not wait for room, because it also sends the answers.
         if not self._has_room():
             text = "too many calls are waiting for the application"
             log.warn_of_limit(text)
-            self._link.note(connection, refusal(ticket.number, "overloaded", text, None, True))
+            link.note(connection, refusal(ticket.number, "overloaded", text, None, True))
             return True
         with self._lock:
             if self._ended:
@@ -191,12 +190,62 @@ class CallFeed(Queue):
 
     def _begin(self) -> None:
         if not self.is_confirmed:
-            request = OfferRequest(self.request, self._agent.reply_time, self._confirm, self)
-            # The agent has just answered, even if this link hasn't noticed the end of an outage.
-            request.patience = threading.TIMEOUT_MAX
-            take(self._link.submit(request))
+            take(self._link.submit(self._serve_request(self._confirm)))
         elif connection := self._link.connection:
             self._link.note(connection, self.request)
+
+    def _serve_request(self, on_reply: Callable[[Any], None]) -> Request:
+        request = OfferRequest(self.request, self._agent.reply_time, on_reply, self)
+        # The agent has just answered, even if this link hasn't noticed the end of an outage.
+        request.patience = threading.TIMEOUT_MAX
+        return request
+
+    def _move_if_large(self, line: str) -> None:
+        """Offers the pattern on its new link before it withdraws it from the old one."""
+        if len(line) < LARGE_BYTES:
+            return
+        # Without a descriptor or a thread for another link, the offer stays where it is.
+        with self._offers.lock, contextlib.suppress(OSError, RuntimeError):
+            if self._is_large or self.is_withdrawn or self._ended:
+                return
+            self._is_large = True
+            link = self._offers.place(self.pattern, is_large=True)
+            link.guests[self.pattern] = self
+            self._second_link = link
+            link.submit(self._serve_request(self._switch_links)).listen(self._leave_second_link)
+
+    def _switch_links(self, reply: Any) -> None:
+        with self._offers.lock:
+            old = self._link
+            new = self._second_link
+            if not new or new.stopped_by or "error" in reply or self.is_withdrawn or self._ended:
+                return
+            if not self._is_leaving_second_link:
+                new.feeds[self.pattern] = new.guests.pop(self.pattern)
+                old.guests[self.pattern] = old.feeds.pop(self.pattern)
+                self._link = new
+                self._second_link = old
+
+    def _leave_second_link(self) -> None:
+        """The agent replies once the calls that it has sent over that link have their answers."""
+        with self._offers.lock:
+            if not self._second_link or self._is_leaving_second_link:
+                return
+            self._is_leaving_second_link = True
+            text = fields(
+                "withdraw", pattern=self.pattern, linger_ms=LINGER_MS, timeout_ms=MAX_WAIT_MS
+            )
+            request = Request(text, MAX_WAIT_MS / 1000 + REPLY_TIME)
+            request.is_repeatable = False
+            request.waits_for_connection = False
+            self._second_link.submit(request).listen(self._end_move)
+
+    def _end_move(self) -> None:
+        with self._offers.lock:
+            if link := self._second_link:
+                self._second_link = None
+                del link.guests[self.pattern]
+                self._offers.close_if_unused(link)
 
     def _withdraw_here(self) -> bool:
         """Returns whether the whole connection is withdrawn, which the agent takes for a stop."""
@@ -216,26 +265,13 @@ class CallFeed(Queue):
         with self._offers.lock:
             self._offers.withdrawn.discard(self)
             del link.feeds[self.pattern]
-            if not link.feeds:
-                self._offers.links.remove(link)
-                link.close()
-            elif not link.stopped_by and link.connection:
-                should_linger = self.is_withdrawn and not self._is_withdrawal_confirmed
-                self._give_up_pattern(link.connection, LINGER_MS if should_linger else 0)
-
-    def _withdraw_if_refused(self, request: Reply, connection: Connection) -> None:
-        """An agent that can't stop a single pattern can still withdraw it."""
-        try:
-            request.take()
-        except Error as error:
-            if error.code == "bad_request" and not self._ended:
-                self._link.lacks_stop = connection
-                self._give_up_pattern(connection, LINGER_MS)
-
-    def _give_up_pattern(self, connection: Connection, linger: int) -> None:
-        text = fields("withdraw", pattern=self.pattern, linger_ms=linger)
-        # No request has this ID, so the reply is ignored.
-        self._link.note(connection, f'"id":0,{text}')
+            if self._offers.close_if_unused(link) or link.stopped_by or not link.connection:
+                return
+            should_linger = self.is_withdrawn and not self._is_withdrawal_confirmed
+            linger = LINGER_MS if should_linger else 0
+            # No request has this ID, so the reply is ignored.
+            text = fields("withdraw", id=0, pattern=self.pattern, linger_ms=linger)
+            link.note(link.connection, text)
 
     def _close_queue(self, code: str) -> None:
         super()._close_queue(code)
@@ -279,8 +315,9 @@ class CallFeed(Queue):
 
     def _reply(self, call: Ticket, text: str) -> None:
         def send() -> None:
-            self._link.note(call.connection, text)
+            call.link.note(call.connection, text)
             self._unanswered.discard(call)
 
         self._check()
+        self._move_if_large(text)
         self._agent.after_calls_for(call, send)

@@ -11,9 +11,10 @@ import time
 from collections.abc import Iterable
 from typing import Any, Protocol
 
-from ._link import Connection, Request, fields
+from ._link import Connection, Link, Request, fields
 from ._types import milliseconds
-from ._writes import WritingLink
+from ._waiting import Reply
+from ._writes import EDITS, WriteRequest, too_old
 
 # The seconds between health checks, normally and during an outage.
 PROBE_PAUSE = 0.75
@@ -27,6 +28,7 @@ class Client(Protocol):
     is_required: bool
 
     def locate(self) -> str: ...
+    def confirm_offers(self) -> list[Reply]: ...
     def greet(self) -> Iterable[str]: ...
     def on_event(self, event: Any, connection: Connection) -> None: ...
     def on_note(self, reply: Any) -> None: ...
@@ -39,27 +41,62 @@ class Probe(Request):
     patience = math.inf
 
 
-class MainLink(WritingLink):
+class MainLink(Link):
     def __init__(self, client: Client) -> None:
         # When the thread last ran. A forked child can tell from it how old its parent's data is.
         self.last_active = time.monotonic()
         self._client = client
         self._has_met_agent = False
+        # What the agent of this connection supports, once it has said so.
+        self._features: list[str] | None = None
+        # What a new connection waits for before its greeting. None once that is on its way.
+        self._offering: list[Reply] | None = None
         self._next_probe = 0.0
         self._is_reported = False
         self._outage_since: float | None = None
         if not client.is_required:
             self._outage_since = time.monotonic() - max(client.timeout - START_PATIENCE, 0)
-        super().__init__(
-            client.locate, client.timeout, self._resume, client.on_event, client.on_note
-        )
+        super().__init__(client.locate, client.timeout, self._hold, client.on_event, client.on_note)
 
-    def _resume(self) -> Iterable[str]:
+    def _hold(self) -> Iterable[str]:
+        """Lets the offers reach a new agent first, because a key may announce an action."""
+        self._offering = self._client.confirm_offers()
+        for reply in self._offering:
+            reply.listen(self._wake)
+        return ()
+
+    def _write(self, connection: Connection) -> None:
+        if self._offering is not None:
+            if not all(reply.is_finished() for reply in self._offering):
+                return
+            self._offering = None
+            connection.notes.extendleft(reversed(self._resume()))
+        super()._write(connection)
+
+    def _resume(self) -> list[str]:
         if self._outage_since is None:
             self._outage_since = time.monotonic()
         waited = milliseconds(time.monotonic() - self._outage_since)
         resume = fields("resume", waited_ms=waited, first=not self._has_met_agent)
-        return [resume, *self._client.greet()]
+        return [resume, *self._client.greet(), fields("health")]
+
+    def _receive_reply(self, form: Any, connection: Connection) -> None:
+        if "health" in form:
+            self._features = form.get("features", [])
+        super()._receive_reply(form, connection)
+
+    def _may_send(self, number: int) -> bool:
+        if self._features is None and isinstance(self._requests.get(number), WriteRequest):
+            return False
+        return super()._may_send(number)
+
+    def _begin_request(self, connection: Connection) -> None:
+        request = self._requests.get(self._unsent[0])
+        if isinstance(request, WriteRequest):
+            request.features = self._features or ()
+            if EDITS not in request.features:
+                return self._remove(self._unsent.popleft()).finish(too_old())
+        super()._begin_request(connection)
 
     def _accept(self) -> None:
         self.last_active = time.monotonic()
@@ -79,6 +116,7 @@ class MainLink(WritingLink):
 
     def _disconnect(self, error: OSError) -> None:
         super()._disconnect(error)
+        self._features = None
         if self._outage_since is None:
             self._outage_since = self._silent_since
 

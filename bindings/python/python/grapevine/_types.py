@@ -7,7 +7,7 @@ import datetime
 import math
 from typing import Any, NamedTuple
 
-# Stands in where there is no version, as with an older agent. It matches no key.
+# Stands in where there is no version, as after a `ttl` of 0. It matches no key.
 NO_VERSION = "unknown"
 
 
