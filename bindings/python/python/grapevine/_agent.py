@@ -337,9 +337,8 @@ class Agent:
         self._refuse_from(Phase.DRAINING)
         return self._open(partial(CallFeed, self, pattern, fallback), _check_version)
 
-    def retire(self, pattern: str, _timeout: int) -> Reply:
-        """Like any request, it waits for the join for as long as `attach` has allowed."""
-        return self._submit_work(RetireRequest(pattern, self.timeout))
+    def retire(self, pattern: str, timeout: int) -> Reply:
+        return self._submit_work(RetireRequest(pattern, timeout / 1000))
 
     def call(
         self, kind: str, pattern: str, data: str | None, options: str, parent: Ticket | None
