@@ -106,8 +106,10 @@ class MainLink(Link):
         super()._accept()
 
     def _next_deadline(self) -> float:
-        report = math.inf if self._is_reported else self._down_at()
-        return min(super()._next_deadline(), self._next_probe, report)
+        return min(self._next_expiry, self._next_probe, self._report_at())
+
+    def _report_at(self) -> float:
+        return math.inf if self._is_reported or self._silent_since is None else self._down_at()
 
     def _down_at(self) -> float:
         if self._client.is_required or self._has_met_agent:
@@ -121,7 +123,7 @@ class MainLink(Link):
             self._outage_since = self._silent_since
 
     def _expire(self, now: float) -> None:
-        if now >= self._down_at() and not self._is_reported:
+        if now >= self._report_at():
             self._report(self._describe())
         super()._expire(now)
 

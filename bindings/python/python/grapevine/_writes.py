@@ -69,7 +69,7 @@ class SharedWriteRequest(WriteRequest):
     """Sets a shared key, or deletes it if `value` is None."""
 
     def __init__(self, key: str, value: str | None, terms: Terms, timeout: float) -> None:
-        options = {**terms._asdict(), "if_absent": terms.if_absent or None}
+        options = {name: it for name, it in zip(terms._fields, terms) if it is not False}
         do = "shared_delete" if value is None else "shared_set"
         super().__init__(fields(do, {"value": value}, key=key, **options), timeout)
 
