@@ -16,6 +16,7 @@ import threading
 import time
 import tracemalloc
 import types
+import weakref
 from collections.abc import Mapping
 from functools import partial
 from typing import Any, Callable
@@ -299,6 +300,17 @@ def test_collector_never_runs_inside_the_native_module(other: Node) -> None:
         gc.set_threshold(*threshold)
         gc.callbacks.remove(notice)
     assert not interrupted and gc.isenabled()
+
+
+def test_reading_a_large_value_still_collects_garbage(other: Node) -> None:
+    other["k"] = [[number] for number in range(5000)]
+    gc.collect()
+    garbage = Backward()
+    garbage.append(garbage)
+    reference = weakref.ref(garbage)
+    del garbage
+    assert len(other["k"]) == 5000
+    assert reference() is None or sys.version_info >= (3, 12)
 
 
 def test_endless_encoder_is_an_error() -> None:
