@@ -44,6 +44,11 @@ pub const RESTORE_TIME: Duration = Duration::from_secs(1);
 /// The fields of a request, as slices of its text.
 pub type Fields<'a> = BTreeMap<String, &'a RawValue>;
 
+/// Refuses any field.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NoFields {}
+
 /// Reads the fields of the request with this name.
 pub fn fields_of<T: DeserializeOwned>(name: &str, fields: Fields<'_>) -> Result<T, ReplyError> {
     T::deserialize(MapDeserializer::new(fields.into_iter()))

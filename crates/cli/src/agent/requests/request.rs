@@ -17,7 +17,7 @@ use crate::agent::requests::{answer, offers, routes, shared, size, streams, with
 use crate::agent::state::key_file::Change;
 use crate::agent::state::{own_keys, resume};
 use crate::lines::Line;
-use crate::protocol::{Fields, ReplyError, fields_of};
+use crate::protocol::{Fields, NoFields, ReplyError, fields_of};
 
 /// No request has half as many fields.
 const MAX_FIELDS: usize = 64;
@@ -129,10 +129,6 @@ struct Unparsed<'a> {
     replies_to: Option<u64>,
     fields: Fields<'a>,
 }
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct NoFields {}
 
 impl Request {
     fn parse(kind: Kind, fields: Fields<'_>) -> Result<Request, ReplyError> {

@@ -8,10 +8,9 @@ use serde::Deserialize;
 
 use crate::agent::requests::calls::take_message;
 use crate::agent::requests::joining::{Query, check_deadline, time_until, wait_time};
-use crate::agent::requests::request::NoFields;
 use crate::agent::requests::waits::Outcome;
 use crate::agent::running::Agent;
-use crate::protocol::{Fields, Reply, ReplyError, fields_of};
+use crate::protocol::{Fields, NoFields, Reply, ReplyError, fields_of};
 
 pub struct Route(Box<CallMessage>);
 
