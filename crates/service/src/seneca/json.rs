@@ -126,7 +126,7 @@ mod tests {
         let text =
             r#"{"a":"x","b":1.0,"c":true,"d":null,"e":{"f":1},"g":[1],"h\n":"\u0041","a":"last"}"#;
         let (fields, parsed): (_, Message) =
-            (Fields::read(text).unwrap(), serde_json::from_str(text).unwrap());
+            (Fields::read_unchecked(text).unwrap(), serde_json::from_str(text).unwrap());
         for key in ["a", "b", "c", "d", "e", "g", "h\n", "missing"] {
             assert_eq!(fields.compared(key), parsed.compared(key), "{key}");
         }
