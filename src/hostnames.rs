@@ -67,7 +67,7 @@ pub fn after_fork_in_child() {
 
 #[cfg(unix)]
 fn begin_epoch() {
-    let _ = LOOKUPS.fetch_update(SeqCst, SeqCst, |it| Some((it | COUNT_MASK).wrapping_add(1)));
+    let _ = LOOKUPS.try_update(SeqCst, SeqCst, |it| Some((it | COUNT_MASK).wrapping_add(1)));
 }
 
 /// Counts a lookup until it is dropped.
@@ -96,7 +96,7 @@ impl Lookup {
 
 impl Drop for Lookup {
     fn drop(&mut self) {
-        let _ = LOOKUPS.fetch_update(SeqCst, SeqCst, |it| {
+        let _ = LOOKUPS.try_update(SeqCst, SeqCst, |it| {
             (it & !COUNT_MASK == self.epoch).then(|| it.wrapping_sub(1))
         });
     }
