@@ -16,7 +16,7 @@ LARGE = "x" * 200_000
 
 
 def has_moved(calls: Any) -> bool:
-    return calls._source._link.is_large and not calls._source._second_link
+    return calls._source._link.is_apart and not calls._source._second_link
 
 
 @pytest.mark.parametrize("large_part", ["message", "result"])
@@ -87,3 +87,31 @@ def test_action_is_offered_again_before_its_key(agent: Any, monkeypatch: Any) ->
             may_offer.set()
             until(lambda: reader.find("service/"))
             assert [it.patterns for it in reader.services() if it.patterns] == [["cmd:ping"]]
+
+
+def test_closing_an_offer_that_the_application_reads_ends_its_connection(agent: Any) -> None:
+    with attach(agent.control, LONG) as node:
+        node.serve("cmd:kept", lambda _: [])
+        with node.offer("cmd:closed") as calls:
+            link = calls._source._link
+        assert link not in node._member.offers.links
+        assert node.act("cmd:kept") == []
+
+
+def test_closing_an_offer_does_not_wait_for_another_that_is_moving(agent: Any) -> None:
+    entered = threading.Event()
+    closed = threading.Event()
+
+    def slow(_: Call) -> list[bool]:
+        entered.set()
+        return [closed.wait(LONG / 4)]
+
+    with attach(agent.control, LONG) as node:
+        small = node.serve("cmd:small", lambda _: [])
+        large = node.serve("cmd:large", slow)
+        pending = node.act_soon("cmd:large", {"text": LARGE}, LONG)
+        assert entered.wait(LONG)
+        until(lambda: large._source._link.is_apart)
+        small.close()
+        closed.set()
+        assert pending.result(LONG) == [True]

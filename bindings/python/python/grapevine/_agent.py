@@ -332,10 +332,11 @@ class Agent:
         self._subscriptions[id(feed)] = feed
         return feed
 
-    def offer(self, pattern: str, _has_handler: bool, fallback: bool) -> CallFeed:
+    def offer(self, pattern: str, has_handler: bool, fallback: bool) -> CallFeed:
         notice_fork()
         self._refuse_from(Phase.DRAINING)
-        return self._open(partial(CallFeed, self, pattern, fallback), _check_version)
+        start = partial(CallFeed, self, pattern, has_handler, fallback)
+        return self._open(start, _check_version)
 
     def retire(self, pattern: str, timeout: int) -> Reply:
         return self._submit_work(RetireRequest(pattern, timeout / 1000))

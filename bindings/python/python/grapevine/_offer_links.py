@@ -2,7 +2,7 @@
 
 Offers share their links, so that a pattern costs no thread and no connection. The agent allows a
 pattern once per connection, so a process that offers it twice needs two links. A large call or
-result holds up whatever is behind it, so an offer that has one moves to a link for large calls.
+result holds up whatever is behind it, so an offer that has one moves to a link apart.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from ._agent import Agent
     from ._offers import CallFeed
 
-# Beyond this many links, large offers share them, which leaves connections for the streams.
-MAX_LARGE_LINKS = 64
+# Beyond this many links, the offers that are apart share them, which leaves connections for the streams.
+MAX_LINKS_APART = 64
 NOT_RUN = "the application has withdrawn this pattern; the action was not run"
 
 
@@ -37,13 +37,13 @@ class Offers:
     def feeds(self) -> list[CallFeed]:
         return [feed for link in self.links.copy() for feed in link.feeds.copy().values()]
 
-    def place(self, pattern: str, is_large: bool) -> OfferLink:
+    def place(self, pattern: str, is_apart: bool) -> OfferLink:
         """Finds a link for an offer. The caller holds the lock."""
-        alike = [link for link in self.links if link.is_large == is_large]
+        alike = [link for link in self.links if link.is_apart == is_apart]
         usable = [link for link in alike if link.has_room_for(pattern)]
-        if usable and (not is_large or len(alike) >= MAX_LARGE_LINKS):
+        if usable and (not is_apart or len(alike) >= MAX_LINKS_APART):
             return min(usable, key=lambda link: len(link.feeds))
-        link = OfferLink(self._agent, is_large)
+        link = OfferLink(self._agent, is_apart)
         self.links.append(link)
         return link
 
@@ -57,8 +57,8 @@ class Offers:
 
 
 class OfferLink(Link):
-    def __init__(self, agent: Agent, is_large: bool) -> None:
-        self.is_large = is_large
+    def __init__(self, agent: Agent, is_apart: bool) -> None:
+        self.is_apart = is_apart
         self._lock = agent.offers.lock
         self.feeds: dict[str, CallFeed] = {}
         # The offers that are moving in or out. They get calls, but aren't repeated to a new agent.

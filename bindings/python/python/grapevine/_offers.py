@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 WAITING_CALL_BYTES = 256 << 20
 # How long a pattern stays offered after its last worker exits, so a replacement can take over.
 LINGER_MS = 5000
-# A call or a result of this size makes its offer move to a link for large calls.
+# A call or a result of this size makes its offer move to a link apart from the others.
 LARGE_BYTES = 128 << 10
 # The longest that an agent waits for the answers after a withdrawal.
 MAX_WAIT_MS = 3_600_000
@@ -60,7 +60,9 @@ class OfferRequest(Request):
 
 
 class CallFeed(Queue):
-    def __init__(self, agent: Agent, pattern: str, fallback: bool, is_deferred: bool) -> None:
+    def __init__(
+        self, agent: Agent, pattern: str, has_handler: bool, fallback: bool, is_deferred: bool
+    ) -> None:
         """A deferred offer doesn't wait for the agent, but begins as if that had restarted."""
         self._bell: _native.Bell | None = None
         super().__init__()
@@ -79,12 +81,14 @@ class CallFeed(Queue):
         # The calls that have no answer yet, read or not.
         self._unanswered: set[Ticket] = set()
         self._failing_over: set[Ticket] = set()
-        self._is_large = False
+        # An application that reads its own calls closes its offers one by one as it stops. An agent
+        # without routes lets less specific actions stand in then, unless the connection ends too.
+        self._is_apart = not has_handler
         # During a move, the link that the offer is moving to, and then the one that it has left.
         self._second_link: OfferLink | None = None
         self._is_leaving_second_link = False
         with self._offers.lock:
-            self._link = self._offers.place(self.pattern, is_large=False)
+            self._link = self._offers.place(self.pattern, self._is_apart)
             self._link.feeds[self.pattern] = self
         try:
             self._begin()
@@ -206,10 +210,10 @@ class CallFeed(Queue):
             return
         # Without a descriptor or a thread for another link, the offer stays where it is.
         with self._offers.lock, contextlib.suppress(OSError, RuntimeError):
-            if self._is_large or self.is_withdrawn or self._ended:
+            if self._is_apart or self.is_withdrawn or self._ended:
                 return
-            self._is_large = True
-            link = self._offers.place(self.pattern, is_large=True)
+            self._is_apart = True
+            link = self._offers.place(self.pattern, is_apart=True)
             link.guests[self.pattern] = self
             self._second_link = link
             link.submit(self._serve_request(self._switch_links)).listen(self._leave_second_link)
@@ -251,7 +255,7 @@ class CallFeed(Queue):
         """Returns whether the whole connection is withdrawn, which the agent takes for a stop."""
         link = self._link
         withdrawn = [self]
-        is_alone = len(link.feeds) == 1 and not self.is_withdrawn
+        is_alone = len(link.feeds) == 1 and not link.guests and not self.is_withdrawn
         if not link.stopped_by and (is_alone or self._agent.is_leaving()):
             link.stopped_by = self
             withdrawn = list(link.feeds.values())
@@ -261,8 +265,8 @@ class CallFeed(Queue):
         return link.stopped_by is not None
 
     def _hang_up(self) -> None:
-        link = self._link
         with self._offers.lock:
+            link = self._link
             self._offers.withdrawn.discard(self)
             del link.feeds[self.pattern]
             if self._offers.close_if_unused(link) or link.stopped_by or not link.connection:
