@@ -76,7 +76,7 @@ jobs:
       - uses: actions/setup-python@v6
         with: { python-version: "3.13" }
       - uses: actions/setup-node@v6
-        with: { node-version: 24 }
+        with: { node-version: 26 }
       - uses: actions/download-artifact@v7
         with: { pattern: binaries-*, merge-multiple: true, path: target/dist }
       - run: pip install -r packaging/requirements.txt
@@ -106,7 +106,7 @@ jobs:
             3.14t
             3.13
       - uses: actions/setup-node@v6
-        with: { node-version: 24 }
+        with: { node-version: 26 }
       - uses: actions/download-artifact@v7
         with: { name: packages, path: target/dist }
       - run: packaging/try cli wheel npm sdist crates
@@ -231,7 +231,7 @@ jobs:
     permissions: { id-token: write }
     steps:
       - uses: actions/setup-node@v6
-        with: { node-version: 24 }
+        with: { node-version: 26 }
       - uses: actions/download-artifact@v7
         with: { name: packages }
       - run: npm publish ./*.tgz

@@ -662,7 +662,7 @@ mod tests {
             match rng.u8(..20) {
                 0 => map.mark_stale(),
                 1 => map.mark_old_generation_stale(),
-                2 => map.drop_stale(Some(&*key).filter(|_| rng.bool()), |_, _| ()),
+                2 => map.drop_stale(rng.bool().then_some(&*key), |_, _| ()),
                 3 => map.drop_tombstones(0, version.saturating_sub(rng.u64(..5))),
                 4 => drop(map.remove(&key)),
                 5 => drop(map.expire_next(Instant::from_micros(version))),

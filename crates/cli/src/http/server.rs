@@ -68,7 +68,7 @@ impl HttpServer {
 
 fn accept(listener: &TcpListener, pages: &Arc<Pages>, token_file: Option<Arc<Path>>) {
     let connections = Arc::new(Connections::default());
-    for number in 0.. {
+    for number in 0..=u64::MAX {
         let stream = match listener.accept() {
             Ok((stream, _)) => Arc::new(stream),
             // On BSD, this means that the client disconnected while it was queued.

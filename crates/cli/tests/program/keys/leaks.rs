@@ -52,7 +52,7 @@ fn decoded(text: &str) -> Vec<u8> {
     let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let digits = text.bytes().map_while(|byte| alphabet.iter().position(|other| *other == byte));
     let digits: Vec<usize> = digits.collect();
-    let bytes = digits.chunks_exact(4).flat_map(|four| {
+    let bytes = digits.as_chunks::<4>().0.iter().flat_map(|four| {
         let number = four.iter().fold(0, |number, digit| number << 6 | digit);
         [number >> 16, number >> 8, number].map(|byte| byte as u8)
     });

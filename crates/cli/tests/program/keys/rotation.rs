@@ -75,8 +75,8 @@ fn with_crashes_between_the_steps() {
     let both = ring(&[&old, &new], REQUIRE);
     let mut cluster = Cluster::start(5, Some(&both));
     let new_id = new.to_string();
-    for n in 0..3 {
-        cluster.agents[n].run(&["keyring", "use", &new_id]).done();
+    for agent in &cluster.agents[..3] {
+        agent.run(&["keyring", "use", &new_id]).done();
     }
     // The last agent uses the old key, the second one the new key.
     for n in [4, 1] {
