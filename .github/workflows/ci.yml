@@ -48,7 +48,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: mamba-org/setup-micromamba@v3
-        if: matrix.stage != 'rust'
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.stage }}

@@ -135,6 +135,8 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: rustup toolchain install stable --profile minimal
+      - uses: actions/setup-node@v6
+        with: { node-version: 26 }
       - uses: actions/download-artifact@v7
         with: { name: packages, path: target/dist }
       - run: packaging/test
