@@ -4,7 +4,7 @@
 const assert = require('node:assert/strict')
 const { test } = require('node:test')
 const { setTimeout: sleep } = require('node:timers/promises')
-const { TIMEOUT_MS, attach, collect, fakeAgent, freeze, start, startAgent, until } = require('./support')
+const { TIMEOUT_MS, attach, collect, defer, fakeAgent, freeze, start, startAgent, until } = require('./support')
 
 const NOT_MADE = { notRun: true, message: /^nothing was written(?!.*nothing was written)/ }
 const UNKNOWN = { notRun: false, message: /may have been made/ }
@@ -41,6 +41,36 @@ test('a burst of writes waits for the agent before it gets its deadlines', async
   assert.deepEqual(agent.writes.map(({ key }) => key), keys)
   const early = agent.writes.filter((it) => it.deadline_ms - it.timeout_ms - 500 < resumedAt)
   assert.equal(early.length, 128)
+})
+
+test('a backlog of writes to a frozen agent fails as soon as the writes that were sent', async (t) => {
+  const agent = await startAgent(t)
+  const node = await attach(t, { control: agent.control })
+  const thaw = await freeze(t, agent)
+  const writes = Array.from({ length: 200 }, (_, n) => node.shared.set(`${n}`, 1, { timeout: 200 }))
+  const sent = writes.slice(0, 128).map((write) => assert.rejects(write, { code: 'no_agent', ...UNKNOWN }))
+  const unsent = writes.slice(128).map((write) => assert.rejects(write, { code: 'no_agent', ...NOT_MADE }))
+  await Promise.all(sent)
+  // Timers run in order, so this lets those that are already due go first.
+  await sleep(100)
+  thaw()
+  await Promise.all(unsent)
+  await caughtUp(node)
+  assert.deepEqual(await node.shared.list(), [])
+})
+
+test('a backlog of writes outlasts its timeout while the agent keeps talking', async (t) => {
+  const agent = await fakeAgent(t)
+  const node = await attach(t, { control: agent.control })
+  agent.socket.pause()
+  const talk = setInterval(() => agent.socket.write('{}\n'), 10)
+  defer(t, () => clearInterval(talk))
+  const writes = Array.from({ length: 200 }, (_, n) => node.shared.set(`${n}`, 1, { timeout: 200 }))
+  const unsent = Promise.all(writes.slice(128))
+  await Promise.allSettled(writes.slice(0, 128))
+  await sleep(1000)
+  agent.socket.resume()
+  await unsent
 })
 
 const WAYS_TO_GIVE_UP = {
