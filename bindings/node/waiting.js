@@ -149,6 +149,8 @@ async function repeatIfOverloaded(deadline, send) {
       const isRefused = error.code === 'overloaded' && error.notRun
       if (!isRefused || pause >= deadline.left) throw error
       await new Waiters().wait(deadline.within(pause))
+      // A busy process wakes up late, and a try without any time would only hide the refusal.
+      if (deadline.left === 0) throw error
     }
   }
 }
