@@ -11,6 +11,7 @@ const PACKAGES = { 0.9: 'seneca-0.9', 3: 'seneca-3', 4: 'seneca-4' }
 // abort startup. `instance.timeout(ms)` changes it later.
 exports.seneca = function seneca(version, { timeout, ...options } = {}) {
   if (!(version in PACKAGES)) throw new Error(`Seneca ${version} is not one of ${Object.keys(PACKAGES)}`)
+  if (version === '0.9') require('./old-seneca')
   const setOldTimeout = version === '0.9' && makeTimeoutChangeable()
   const instance = require(PACKAGES[version])({ log: 'silent', timeout: STARTING_MS, ...options })
   instance.timeout = setOldTimeout || ((timeout) => instance.options({ timeout }))

@@ -17,6 +17,7 @@ const { promisify } = require('node:util')
 const Gossip = require('../../bindings/node')
 
 const SENECA = process.env.SENECA || 'seneca-3'
+if (SENECA === 'seneca-3.27') require('./old-seneca')
 const Seneca = require(SENECA)
 // Plugins require `seneca`, which is installed under the name of each version.
 const load = Module.prototype.require
