@@ -135,8 +135,7 @@ class Mirror {
   }
 
   #peer(name) {
-    if (!this.#peers.has(name)) this.#peers.set(name, new Peer(name))
-    return this.#peers.get(name)
+    return this.#peers.getOrInsertComputed(name, () => new Peer(name))
   }
 
   #isListed(peer) {
@@ -198,8 +197,7 @@ class News {
   #keys = new Map()
 
   keysOf(name) {
-    if (!this.#keys.has(name)) this.#keys.set(name, new Set())
-    return this.#keys.get(name)
+    return this.#keys.getOrInsertComputed(name, () => new Set())
   }
 }
 

@@ -119,7 +119,7 @@ function unquote(word) {
   if (!/^["']/.test(word)) return word
   const asJson = (part) => ({ '"': '\\"', "\\'": "'" })[part] ?? part
   const text = attempt(() => JSON.parse(`"${word.slice(1, -1).replace(/\\.|"/g, asJson)}"`))
-  if (text !== undefined && !/\p{Surrogate}/u.test(text)) return text
+  if (text?.isWellFormed()) return text
   throw invalid('quoted text has an invalid escape or a control character')
 }
 

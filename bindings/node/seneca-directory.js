@@ -192,7 +192,7 @@ class Directory {
       this.#routes.setOffered(lists, { isComplete })
       // The other observers still get the messages of one that is away.
       const away = new Set(lists.absent.map(({ name }) => name))
-      if (isComplete) this.#observed = new Set([...this.#observed].filter((name) => away.has(name)))
+      if (isComplete) this.#observed = this.#observed.intersection(away)
       for (const { key } of found) this.#observed.add(key.slice(OBSERVED.length))
       if (!joining) this.#knowsCluster = true
       else if (overdue) this.#doWithoutCluster()

@@ -12,8 +12,6 @@ const { Deadline, Waiters, onAbort } = require('./waiting')
 const MAX_EVENTS = 512
 const MAX_CHARS = 1 << 20
 const INITIAL_MS = 10_000
-// Node.js defines the symbol in this way from version 18.18 on.
-const ASYNC_DISPOSE = Symbol.asyncDispose ?? Symbol.for('nodejs.asyncDispose')
 
 /** An async iterator over the items of a source: a `View` or a `Queue`. */
 class Stream {
@@ -93,7 +91,7 @@ class Stream {
     return this
   }
 
-  async [ASYNC_DISPOSE]() {
+  async [Symbol.asyncDispose]() {
     await this.return()
   }
 
@@ -250,4 +248,4 @@ class MessageQueue extends Queue {
   }
 }
 
-module.exports = { ASYNC_DISPOSE, EventQueue, MessageQueue, Stream, View, Watch }
+module.exports = { EventQueue, MessageQueue, Stream, View, Watch }

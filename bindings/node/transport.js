@@ -79,7 +79,7 @@ function spawnAgent(program, args, env) {
   // Ignore pipe errors, because `ended` reports the reason.
   for (const stream of [stdin, stdout, stderr]) stream.on('error', () => {})
   // As on a command line, a lone surrogate becomes U+FFFD.
-  if (isPrivate) stdin.write(`${JSON.stringify(args.map((it) => Buffer.from(it).toString()))}\n`)
+  if (isPrivate) stdin.write(`${JSON.stringify(args.map((it) => it.toWellFormed()))}\n`)
   stderr.on('data', (chunk) => {
     log = (log + chunk).slice(-MAX_LOG_CHARS)
   })

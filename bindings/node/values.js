@@ -17,9 +17,9 @@ const MAX_INTEGER = 2n ** 64n - 1n
 const LONG_INTEGER = /(?<![\d.eE+"-])-?(?:9\d{15}|\d{17,10000})(?![\d.eE])/g
 // Each of those contains this, which V8 finds much faster, but only if the digits are spelled out.
 const MANY_DIGITS = new RegExp('\\d'.repeat(16))
-const LONE_SURROGATE = /\p{Surrogate}/u
 // Stands in for what `JSON.stringify` cannot write. Data with a lone surrogate is refused, so it
 // can't be mistaken for this. A number follows, because a copy may list its keys in another order.
+// `JSON.rawJSON` would do for numbers, but bytes take three times as long without a placeholder.
 const PLACEHOLDER = '\ud800'
 const PLACEHOLDERS = /"\\ud800(\d+)"/g
 // The prototype of copies, in which `__proto__` is an ordinary key. Objects without one are slower.
@@ -108,7 +108,8 @@ function isStringOverflow(error) {
 function parseLine(line) {
   const parsed = JSON.parse(line)
   const { hasBytes, hasUnsafeNumber } = survey(parsed)
-  // `JSON.parse` hides the digits before Node.js 21, so parse a twin in which they are strings.
+  // Parse a twin in which the digits are strings. A reviver could read them too, but it takes twice
+  // as long, and a deeply nested result overflows its stack.
   const quoted = hasUnsafeNumber ? replaceUnsafeIntegers(line, (digits) => `"${digits}"`) : line
   if (quoted !== line) revive(parsed, JSON.parse(quoted))
   else if (hasBytes) revive(parsed, parsed)
@@ -203,7 +204,7 @@ class Check {
 
   #string(text) {
     this.#count(text.length)
-    if (LONE_SURROGATE.test(text)) {
+    if (!text.isWellFormed()) {
       this.#refuse('a string contains a lone surrogate; call toWellFormed(), or use a Buffer')
     }
     return text

@@ -158,8 +158,7 @@ async function repeatIfOverloaded(deadline, send) {
 /** Calls `callback` when `signal`, if any, is aborted. Returns a function that cancels this. */
 function onAbort(signal, callback) {
   if (!signal) return () => {}
-  if (!abortCallbacks.has(signal)) abortCallbacks.set(signal, new Set())
-  const callbacks = abortCallbacks.get(signal)
+  const callbacks = abortCallbacks.getOrInsertComputed(signal, () => new Set())
   if (callbacks.size === 0) signal.addEventListener('abort', runAbortCallbacks)
   callbacks.add(callback)
   return () => {

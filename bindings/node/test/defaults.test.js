@@ -9,7 +9,6 @@ const { test } = require('node:test')
 const { promisify } = require('node:util')
 const grapevine = require('..')
 const { encodedBytes } = require('../encoded-size')
-const { ASYNC_DISPOSE } = require('../streams')
 const { PROGRAM, TIMEOUT_MS, defer, folder, start, startAgent, until } = require('./support')
 
 /** @typedef {import('node:test').TestContext} TestContext */
@@ -87,7 +86,7 @@ test('3 MB of initial keys arrive before their member is alive', async (t) => {
   assert(keys.every((key) => seen.has(key)))
 })
 
-for (const method of ['close', ASYNC_DISPOSE]) {
+for (const method of ['close', Symbol.asyncDispose]) {
   test(`${String(method)} rejects once if it loses a shared write`, async (t) => {
     const peer = await startAgent(t)
     const node = await start(t, { seed: peer.peer, leave_timeout: 100, log: 'off' })

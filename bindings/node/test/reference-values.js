@@ -8,7 +8,6 @@ const BYTES_KEY = '$bytes'
 const MAX_DEPTH = 128
 // The fields of the line protocol that hold the application's data.
 const DATA_FIELDS = new Set(['value', 'values', 'message', 'result', 'custom', 'details'])
-const LONG_INTEGER = /(?<![\d.])\d{16}/
 const CONVERSIONS = new Map([
   ['Date', 'with toISOString() or getTime()'],
   ['Map', 'with Object.fromEntries()'],
@@ -30,10 +29,9 @@ function callJsonOf(what, value) {
 /** Parses a line from the agent, with bytes as `Buffer` and large integers as `BigInt`. */
 function parseLine(line) {
   const parsed = JSON.parse(line)
-  // `JSON.parse` hides the digits before Node.js 21, so parse a twin in which they are strings.
-  const quoted = replaceUnsafeIntegers(line, (digits) => `"${digits}"`)
-  // A result can be nested more deeply than the stack allows.
-  const pending = [{ object: parsed, twin: quoted === line ? parsed : JSON.parse(quoted) }]
+  // In this twin, the integers that a number can only approximate are strings.
+  const twin = JSON.parse(line, (_, value, { source = '' }) => (isUnsafeInteger(source) ? source : value))
+  const pending = [{ object: parsed, twin }]
   while (pending.length > 0) {
     const { object, twin, isInData } = pending.pop()
     for (const [key, item] of Object.entries(object)) {
@@ -155,25 +153,20 @@ function bytesOf(object) {
 
 /** `JSON.stringify` writes 1e20 like an integer, which the agent would refuse as too large. */
 function stringify(value) {
-  const json = JSON.stringify(value)
-  const fit = (digits) => (fits64Bits(BigInt(digits)) ? digits : Number(digits).toExponential())
-  return json && replaceUnsafeIntegers(json, fit)
+  const fit = (token) => {
+    const isTooLarge = isUnsafeInteger(token) && !fits64Bits(BigInt(token))
+    return isTooLarge ? Number(token).toExponential() : token
+  }
+  return JSON.stringify(value)?.replace(/"(?:\\.|[^"\\])*"|-?\d[\d.eE+-]*/g, fit)
 }
 
 function fits64Bits(integer) {
   return integer >= -(2n ** 63n) && integer < 2n ** 64n
 }
 
-/** Replaces the integers that a number can only approximate. */
-function replaceUnsafeIntegers(json, replace) {
-  if (!LONG_INTEGER.test(json)) return json
-  let isInString = false
-  return json.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
-    if (token === '"') isInString = !isInString
-    // Converting millions of digits to a BigInt would block the process.
-    const isInteger = !isInString && /^-?\d{16,10000}$/.test(token)
-    return isInteger && !Number.isSafeInteger(Number(token)) ? replace(token) : token
-  })
+function isUnsafeInteger(token) {
+  // Converting millions of digits to a BigInt would block the process.
+  return /^-?\d{16,10000}$/.test(token) && !Number.isSafeInteger(Number(token))
 }
 
 module.exports = { callJsonOf, jsonOf, parseLine, stringify }

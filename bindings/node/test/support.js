@@ -123,8 +123,7 @@ function collect(stream) {
 
 /** A promise with a method that resolves it. */
 function gate(t) {
-  let open
-  const opened = new Promise((resolve) => (open = resolve))
+  const { promise: opened, resolve: open } = Promise.withResolvers()
   defer(t, open)
   return Object.assign(opened, { open })
 }
