@@ -6,9 +6,16 @@
 // It sends its spans to the OTLP collector at OTEL_EXPORTER_OTLP_ENDPOINT, or else at
 // localhost:4318.
 
+const { context, propagation, trace } = require('@opentelemetry/api')
+const { AsyncLocalStorageContextManager } = require('@opentelemetry/context-async-hooks')
+const {
+  CompositePropagator,
+  W3CBaggagePropagator,
+  W3CTraceContextPropagator,
+} = require('@opentelemetry/core')
 const { OTLPTraceExporter } = require('@opentelemetry/exporter-trace-otlp-proto')
 const { resourceFromAttributes } = require('@opentelemetry/resources')
-const { BatchSpanProcessor, NodeTracerProvider } = require('@opentelemetry/sdk-trace-node')
+const { BatchSpanProcessor, TracerProvider } = require('@opentelemetry/sdk-trace')
 const { GrapevineError, start } = require('grapevine-cluster')
 const { tracedAct, tracedServe } = require('./tracing')
 
@@ -37,11 +44,15 @@ async function order(node, { item, quantity }) {
 }
 
 async function main() {
-  const provider = new NodeTracerProvider({
+  const provider = new TracerProvider({
     resource: resourceFromAttributes({ 'service.name': 'shop' }),
-    spanProcessors: [new BatchSpanProcessor(new OTLPTraceExporter())],
+    spanProcessors: [new BatchSpanProcessor({ exporter: new OTLPTraceExporter() })],
   })
-  provider.register() // This also selects the W3C format, which Python uses by default.
+  trace.setGlobalTracerProvider(provider)
+  context.setGlobalContextManager(new AsyncLocalStorageContextManager())
+  // Python uses these W3C formats by default.
+  const propagators = [new W3CTraceContextPropagator(), new W3CBaggagePropagator()]
+  propagation.setGlobalPropagator(new CompositePropagator({ propagators }))
 
   const node = await start({ listen: '127.0.0.1:0' })
   await tracedServe(node, 'cmd:price', price)
