@@ -11,9 +11,9 @@ const OPTIONS = {
   checkJs: true,
   strict: true,
   noEmit: true,
-  module: ts.ModuleKind.Node16,
-  target: ts.ScriptTarget.ES2022,
-  lib: ['lib.es2023.d.ts', 'lib.esnext.disposable.d.ts', 'lib.dom.d.ts'],
+  module: ts.ModuleKind.NodeNext,
+  target: ts.ScriptTarget.ESNext,
+  lib: ['lib.esnext.d.ts', 'lib.dom.d.ts'],
   types: ['node'],
   typeRoots: [join(__dirname, 'node_modules/@types')],
   // The examples import these by name, as an application would.

@@ -16,7 +16,7 @@ let line = Buffer.alloc(0)
 let tree
 /** @type {import('node:net').Socket | undefined} */
 let socket
-/** @type {(chunk: Buffer) => void} */
+/** @type {(chunk: Buffer | string) => void} */
 let onData
 
 /** @type {Record<string, Action>} */
