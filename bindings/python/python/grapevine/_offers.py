@@ -27,6 +27,8 @@ WAITING_CALL_BYTES = 256 << 20
 LINGER_MS = 5000
 # A call or a result of this size makes its offer move to a link apart from the others.
 LARGE_BYTES = 128 << 10
+# Beyond this many links apart, an offer that the application reads starts on a shared link.
+MAX_READ_APART = 16
 # The longest that an agent waits for the answers after a withdrawal.
 MAX_WAIT_MS = 3_600_000
 MAY_HAVE_RUN = "the application serving this pattern has withdrawn it; the action may have run"
@@ -83,7 +85,8 @@ class CallFeed(Queue):
         self._failing_over: set[Ticket] = set()
         # An application that reads its own calls closes its offers one by one as it stops. An agent
         # without routes lets less specific actions stand in then, unless the connection ends too.
-        self._is_apart = not has_handler
+        links_apart = sum(link.is_apart for link in self._offers.links.copy())
+        self._is_apart = not has_handler and links_apart < MAX_READ_APART
         # During a move, the link that the offer is moving to, and then the one that it has left.
         self._second_link: OfferLink | None = None
         self._is_leaving_second_link = False
