@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ._agent import Agent
     from ._offers import CallFeed
 
-# Beyond this many links, the offers that are apart share them, which leaves connections for the streams.
+# Beyond this many links, the offers apart share them, which leaves connections for streams.
 MAX_LINKS_APART = 64
 NOT_RUN = "the application has withdrawn this pattern; the action was not run"
 
