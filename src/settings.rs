@@ -19,6 +19,30 @@ use crate::redact::hide_keys;
 /// What the names of our environment variables start with.
 pub const PREFIX: &str = "GRAPEVINE_";
 
+/// Our variables that aren't settings of the libraries: the agent's options, and what it tells its
+/// commands. Any program may inherit them, so they are never taken for a misspelled setting.
+const OF_THE_AGENT: &[&str] = &[
+    "CALL",
+    "CONFIG",
+    "CONTROL",
+    "CONTROL_GROUP",
+    "EVENT",
+    "EVENT_PEER",
+    "EVENT_PEER_NAME",
+    "HTTP",
+    "HTTP_TOKEN_FILE",
+    "JSON",
+    "LEAVE_TIMEOUT",
+    "LOG",
+    "LOG_SHARED_WRITES",
+    "ON_EVENT",
+    "PATTERN",
+    "SEED_COMMAND",
+    "SERVE",
+    "SERVE_JOBS",
+    "SERVE_TIMEOUT",
+];
+
 /// The description of a setting.
 #[derive(Debug)]
 pub struct Setting {
@@ -210,10 +234,10 @@ pub fn read_variable(setting: &'static str) -> Result<Option<String>, Error> {
     }
 }
 
-/// Checks the variables that aren't among a builder's `known` settings. It refuses those that would
-/// leave a node without the seeds or the keys that they ask for.
+/// Checks the variables that aren't among a builder's `known` settings. It refuses misspelled ones,
+/// and those that would leave a node without the seeds or the keys that they ask for.
 pub fn check_other_variables<'a>(known: impl Iterator<Item = &'a Setting>) -> Result<(), Error> {
-    let known: Vec<String> = known.map(|setting| suffix_of(setting.name)).collect();
+    let known: Vec<&'static str> = known.map(|setting| setting.name).collect();
     for (variable, value) in env::vars_os() {
         let variable = variable.to_string_lossy();
         let Some(name) = variable.strip_prefix(PREFIX) else { continue };
@@ -221,7 +245,8 @@ pub fn check_other_variables<'a>(known: impl Iterator<Item = &'a Setting>) -> Re
             "CONFIG" => "config",
             "SEED_COMMAND" if !value.is_empty() => "seed_command",
             _ => {
-                check_spelling(name, &value, &known).map_err(|it| Error::config("key_file", it))?;
+                check_spelling(name, &value, &known)
+                    .map_err(|mistake| Error::config(mistake.setting, mistake.problem))?;
                 continue;
             }
         };
@@ -231,30 +256,42 @@ pub fn check_other_variables<'a>(known: impl Iterator<Item = &'a Setting>) -> Re
     Ok(())
 }
 
-/// Refuses an unknown variable that seems to ask for encryption, and warns about one that resembles
-/// a `known` one. The names lack their prefix.
-///
-/// Other unknown variables are fine. Kubernetes, for example, sets `GRAPEVINE_PORT` and
-/// `GRAPEVINE_SERVICE_HOST` if there is a service named `grapevine`.
-pub fn check_spelling(name: &str, value: &OsStr, known: &[String]) -> Result<(), String> {
-    if known.iter().any(|known| known == name) {
+/// An unknown variable that was probably meant to change a setting.
+#[derive(Debug)]
+pub struct Misspelling<'a> {
+    pub setting: &'a str,
+    pub problem: String,
+}
+
+/// Refuses an unknown variable that seems to ask for encryption, or that resembles the variable of
+/// a `known` setting. `name` lacks the prefix.
+pub fn check_spelling<'a>(
+    name: &str,
+    value: &OsStr,
+    known: &[&'a str],
+) -> Result<(), Misspelling<'a>> {
+    if known.iter().any(|setting| suffix_of(setting) == name) || has_other_use(name) {
         return Ok(());
     }
     if suggests_encryption(name) {
-        return Err(format!(
+        let problem = format!(
             "unknown variable {PREFIX}{name}; unset it, and use {PREFIX}KEY_FILE for encryption"
-        ));
-    }
-    let similar = known.iter().filter(|known| resembles(name, known));
-    let suggestions: Vec<String> = similar.map(|known| format!("{PREFIX}{known}")).collect();
-    if !suggestions.is_empty() && !value.is_empty() {
-        log::warn!(
-            target: "grapevine",
-            "ignoring the unknown variable {PREFIX}{name}; did you mean {}?",
-            suggestions.join(" or ")
         );
+        return Err(Misspelling { setting: "key_file", problem });
     }
-    Ok(())
+    // An empty variable counts as unset.
+    if value.is_empty() {
+        return Ok(());
+    }
+    let mut similar = known.to_vec();
+    similar.retain(|setting| resembles(name, &suffix_of(setting)));
+    let Some(&setting) = similar.first() else { return Ok(()) };
+    let suggestions: Vec<String> = similar.into_iter().map(variable_of).collect();
+    let problem = format!(
+        "unknown variable {PREFIX}{name}; did you mean {}? Rename it, or unset it",
+        suggestions.join(" or ")
+    );
+    Err(Misspelling { setting, problem })
 }
 
 /// The error for seeds that are all blank, with which a node would start a cluster of its own.
@@ -324,14 +361,20 @@ fn suffix_of(setting: &str) -> String {
     setting.replace('.', "_").to_ascii_uppercase()
 }
 
+/// Whether a variable belongs to the agent, to our tests or to Kubernetes.
+fn has_other_use(name: &str) -> bool {
+    let name = name.to_uppercase();
+    // For a service named `grapevine-tls`, Kubernetes sets `GRAPEVINE_TLS_SERVICE_HOST`,
+    // `GRAPEVINE_TLS_PORT`, `GRAPEVINE_TLS_PORT_443_TCP_ADDR` and so on.
+    let is_from_kubernetes =
+        name.ends_with("SERVICE_HOST") || name.split('_').any(|word| word == "PORT");
+    is_from_kubernetes || name.starts_with("TEST_") || OF_THE_AGENT.contains(&&*name)
+}
+
 fn suggests_encryption(name: &str) -> bool {
     const HINTS: [&str; 8] = ["KEY", "CRYPT", "SECRET", "SECUR", "PSK", "TLS", "SSL", "PASS"];
     let name = name.to_uppercase();
-    // Kubernetes derives variables from the names of services and ports, such as `grapevine-tls`.
-    let is_foreign = name.starts_with("TEST_")
-        || name.ends_with("SERVICE_HOST")
-        || name.split('_').any(|word| word == "PORT");
-    !is_foreign && (HINTS.iter().any(|hint| name.contains(hint)) || resembles(&name, "KEY_FILE"))
+    HINTS.iter().any(|hint| name.contains(hint)) || resembles(&name, "KEY_FILE")
 }
 
 /// Returns whether `name` is `known` with a typo, without its first words, or with `_FILE` added.

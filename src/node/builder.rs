@@ -468,12 +468,13 @@ impl Builder {
     /// later call to [`seed`](Builder::seed) adds to the list. A later call to
     /// [`limits`](Builder::limits) or [`detector`](Builder::detector) replaces all of its fields.
     ///
-    /// Empty variables count as unset, and a misspelled one causes a warning. A service that
-    /// runs on this node reads its own variables, such as `GRAPEVINE_PIN`, too. [`Builder::start`]
-    /// fails if a variable asks something of the node that it can't do:
+    /// Empty variables count as unset. A service that runs on this node reads its own variables,
+    /// such as `GRAPEVINE_PIN`, too. [`Builder::start`] fails if a variable asks something of the
+    /// node that it can't do:
     ///
     /// - `GRAPEVINE_KEY_FILE` if it is empty, or without the `encryption` feature
-    /// - an unknown variable that seems to be about encryption, such as `GRAPEVINE_KEYFILE`
+    /// - an unknown variable that resembles a setting, such as `GRAPEVINE_SEEDS`, or that seems to
+    ///   be about encryption, such as `GRAPEVINE_SECRET`
     /// - `GRAPEVINE_SET`, `GRAPEVINE_SEED_COMMAND` or `GRAPEVINE_CONFIG`, which need the agent
     #[must_use]
     pub fn settings_from_env(self) -> Self {

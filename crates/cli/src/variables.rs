@@ -9,9 +9,10 @@ use crate::failure::Failure;
 /// Other variables count as unset if they are empty, but these could leave the agent open.
 const FOR_SECURITY: [&str; 4] = ["CONFIG", "KEY_FILE", "PIN", "HTTP_TOKEN_FILE"];
 
-/// Refuses empty security settings, and checks the spelling of unknown variables.
+/// Refuses empty security settings, and misspelled variables.
 pub fn check() -> Result<(), Failure> {
     let known = known_names();
+    let known: Vec<&str> = known.iter().map(String::as_str).collect();
     for (variable, value) in std::env::vars_os() {
         let Some(name) = variable.to_str().and_then(|name| name.strip_prefix(PREFIX)) else {
             continue;
@@ -21,10 +22,7 @@ pub fn check() -> Result<(), Failure> {
                 "{PREFIX}{name} is empty; give it a value, or unset it to run without it"
             )));
         }
-        // An agent sets `GRAPEVINE_EVENT` for its commands, which may start another agent.
-        if name != "EVENT" {
-            check_spelling(name, &value, &known).map_err(Failure::Usage)?;
-        }
+        check_spelling(name, &value, &known).map_err(|mistake| Failure::Usage(mistake.problem))?;
     }
     Ok(())
 }
@@ -35,4 +33,23 @@ fn known_names() -> Vec<String> {
     let options = command.find_subcommand("agent").into_iter().flat_map(|it| it.get_arguments());
     let names = options.filter_map(|option| option.get_env()?.to_str()?.strip_prefix(PREFIX));
     names.map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use grapevine_cluster::settings::NODE;
+    use grapevine_embed::settings::Settings;
+
+    use super::*;
+
+    /// An agent's commands inherit its environment, and may start a node or a service.
+    #[test]
+    fn libraries_accept_every_variable_of_the_agent() {
+        let of_node: Vec<&str> = NODE.iter().map(|field| field.setting.name).collect();
+        let of_service: Vec<&str> = Settings::all().map(|setting| setting.name).collect();
+        for name in known_names() {
+            check_spelling(&name, "1".as_ref(), &of_node).unwrap();
+            check_spelling(&name, "1".as_ref(), &of_service).unwrap();
+        }
+    }
 }

@@ -352,14 +352,13 @@ impl ServiceBuilder {
                 self.parse_setting(setting.name, &text)?;
             }
         }
-        Ok(())
+        let of_the_node = NODE.iter().map(|field| &field.setting);
+        check_other_variables(of_the_node.chain(SERVICE.iter().map(|field| &field.setting)))
     }
 
     fn parse_variables(&mut self) -> Result<(), Error> {
         self.needs_keys = read_variable("key_file")?.is_some();
-        self.parse_own_variables()?;
-        let of_the_node = NODE.iter().map(|field| &field.setting);
-        check_other_variables(of_the_node.chain(SERVICE.iter().map(|field| &field.setting)))
+        self.parse_own_variables()
     }
 
     fn parse_setting(&mut self, name: &str, text: &str) -> Result<(), Error> {

@@ -64,13 +64,27 @@ fn agent_is_configured_by_the_environment() {
 }
 
 #[test]
-fn misspelled_variables_are_reported() {
+fn misspelled_variables_are_refused() {
     let mistakes = [
         ("GRAPEVINE_TIMEOUT", "GRAPEVINE_SERVICE_TIMEOUT"),
         ("GRAPEVINE_PREFER_ZONE", "GRAPEVINE_SERVICE_PREFER_ZONE"),
         ("GRAPEVINE_SEEDS", "GRAPEVINE_SEED"),
+        ("GRAPEVINE_DATADIR", "GRAPEVINE_DATA_DIR"),
+        ("GRAPEVINE_CONTROLL", "GRAPEVINE_CONTROL"),
     ];
+    for (wrong, right) in mistakes {
+        for args in [&[][..], &["--check"]] {
+            let error = refused_in(&[(wrong, "1")], args).misused();
+            assert!(error.contains(&format!("{wrong}; did you mean {right}")), "{error}");
+        }
+    }
+}
+
+#[test]
+fn variables_with_another_use_are_accepted() {
     let harmless = [
+        "GRAPEVINE_TEST_SEED",
+        "GRAPEVINE_NODE_PACKAGE",
         "GRAPEVINE_ZONE",
         // An agent sets these for its commands.
         "GRAPEVINE_CALL",
@@ -78,7 +92,7 @@ fn misspelled_variables_are_reported() {
         "GRAPEVINE_EVENT",
         "GRAPEVINE_EVENT_PEER",
         "GRAPEVINE_EVENT_PEER_NAME",
-        // Kubernetes sets these for the services `grapevine` and `grapevine-seed`.
+        // Kubernetes sets these for the services `grapevine`, `grapevine-seed` and `grapevine-keys`.
         "GRAPEVINE_PORT",
         "GRAPEVINE_PORT_9000_UDP_ADDR",
         "GRAPEVINE_SERVICE_HOST",
@@ -86,14 +100,14 @@ fn misspelled_variables_are_reported() {
         "GRAPEVINE_SERVICE_PORT_HTTP",
         "GRAPEVINE_SERVICE_PORT_TLS",
         "GRAPEVINE_SEED_PORT",
+        "GRAPEVINE_SEED_SERVICE_HOST",
+        "GRAPEVINE_KEYS_SERVICE_HOST",
+        "GRAPEVINE_KEYS_PORT_443_TCP_PROTO",
     ];
-    let names = mistakes.iter().map(|(name, _)| *name).chain(harmless);
-    let environment: Vec<_> = names.map(|name| (name, "1")).collect();
+    let mut environment = harmless.map(|name| (name, "1")).to_vec();
+    environment.push(("GRAPEVINE_SEEDS", ""));
     let log = start_in(&environment, &[]).terminate().err;
-    assert_eq!(log.matches("unknown variable").count(), mistakes.len(), "{log}");
-    for (wrong, right) in mistakes {
-        assert!(log.contains(&format!("{wrong}; did you mean {right}")), "{log}");
-    }
+    assert!(!log.contains("unknown variable"), "{log}");
 }
 
 /// 65 bytes, one more than allowed.

@@ -103,8 +103,12 @@ fn variables_are_honored_or_make_the_start_fail() {
         ("KEYFILE", "keys", "key_file, key_file, key_file"),
         ("KYE_FILE", "keys", "key_file, key_file, key_file"),
         ("SEED", "", "own, own, own"),
-        ("SEEDS", "127.0.0.1:1", "GRAPEVINE_SEEDS; did you mean GRAPEVINE_SEED?"),
-        ("PINS", "a:1", "GRAPEVINE_PINS; did you mean GRAPEVINE_PIN?"),
+        ("SEEDS", "127.0.0.1:1", "seed, seed, seed"),
+        ("SEEDS", "", "own, own, own"),
+        ("DATADIR", "data", "data_dir, data_dir, data_dir"),
+        ("PINS", "a:1", "own, pin, pin"),
+        ("PINS", "a:1", "on its node: Some(\"pin\")"),
+        ("SERVE_TIMEOUT", "1s", "own, own, own"),
         ("LIMITS_KEYS", "0", "limits.keys, limits.keys, own"),
         ("SEED_COMMAND", "true", "seed_command, seed_command, seed_command"),
         ("SERVICE_TIMEOUT", "soon", "own, service.timeout, service.timeout"),
@@ -137,6 +141,12 @@ fn print_what_starts() {
         Err(error) => error.to_string(),
     });
     println!("{}", described.join(", "));
+    let on_its_node = Service::builder().gossip(own().settings_from_env()).start();
+    let refused = match on_its_node {
+        Err(Error::Config { setting, .. }) => Some(setting),
+        _ => None,
+    };
+    println!("on its node: {refused:?}");
     if env::var_os("GRAPEVINE_PIN").is_some() {
         print_refusals();
     }
