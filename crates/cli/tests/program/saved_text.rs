@@ -136,6 +136,36 @@ fn setting_that_was_appended_to_the_keys_is_refused() {
 }
 
 #[test]
+fn near_miss_among_the_keys_is_refused() {
+    for (line, advice) in [
+        ("seeds = ['a']", "rename it to `seed`"),
+        ("pins = 'role:api'", "rename it to `pin`"),
+        ("keyfile = '/keys'", "rename it to `key_file`"),
+        ("dataDir = '/data'", "rename it to `data_dir`"),
+        ("allowplaintext = true", "rename it to `allow_plaintext`"),
+        ("limits.valuebytes = 1", "rename it to `limits_value_bytes`"),
+        ("limits = { valuebytes = 1 }", "move `limits`"),
+    ] {
+        for table in ["[set]", "[set.web]"] {
+            let file = saved(format!("{table}\nport = 80\n{line}\n"));
+            let error = check(&["--config", path(&file)]).misused();
+            assert!(error.contains("line 3: move `") && error.contains(advice), "{error}");
+        }
+    }
+}
+
+#[test]
+fn keys_that_only_resemble_settings_are_published() {
+    let keys = ["kind", "server", "speed", "https", "names", "clients", "Cluster", "'seeds'"];
+    let lines = keys.map(|key| format!("{key} = 'a'\n")).concat();
+    let file = saved(format!("[set]\n{lines}web = {{ keyfile = 'a' }}\n"));
+    let agent = Agent::start(&["--config", path(&file)]);
+    for key in keys {
+        assert_eq!(value(&agent, key.trim_matches('\'')), "a");
+    }
+}
+
+#[test]
 fn keys_may_be_named_like_settings() {
     let file =
         saved("[set]\nzone = 'a'\n'seed' = 'b'\n[set.web]\nhttp = 3\n[set.limits]\nkeys = 4\n");
