@@ -204,6 +204,8 @@ void gv_free(void *result);
  *
  * `settings` is a NULL-terminated array of alternating names and values, or NULL for the defaults.
  * Repeat a name to give it several values. See docs/reference/SETTINGS.md.
+ *
+ * It doesn't read GRAPEVINE_SEED, so if that is set, pass a seed, or "seed", "[]" to start alone.
  */
 gv_node *gv_start(const char *const *settings);
 

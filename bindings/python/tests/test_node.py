@@ -308,6 +308,16 @@ def test_key_file_in_the_environment_is_not_ignored(monkeypatch):
         Node()
 
 
+def test_seed_in_the_environment_is_not_ignored(monkeypatch):
+    monkeypatch.setenv("GRAPEVINE_SEED", "127.0.0.1:1")
+    with pytest.raises(Error, match="GRAPEVINE_SEED is set"):
+        Node()
+    with pytest.raises(Error, match="GRAPEVINE_SEED is set"):
+        Node(seed=None)
+    with Node(seed=[]) as alone:
+        alone.wait_joined()
+
+
 def test_open_node_warns(caplog):
     settings = dict(bind="0.0.0.0:0", advertise="127.0.0.1", allow_plaintext=True)
     with caplog.at_level(logging.WARNING), Node(**settings):

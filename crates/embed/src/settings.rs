@@ -13,6 +13,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+use std::ffi::OsString;
+
 use grapevine_cluster::keyring::KeyFile;
 pub use grapevine_cluster::settings::Setting;
 use grapevine_cluster::settings::{Field, NODE, blank_seeds};
@@ -21,6 +23,9 @@ use grapevine_cluster::{Builder, Config, Error, Value};
 use grapevine_service::{SERVICE, Service, ServiceBuilder, ServiceConfig, port_above};
 
 use crate::json::entry_from_text;
+
+/// How an application says that its list of seeds is empty on purpose.
+const NO_SEEDS: &str = "[]";
 
 /// The settings of a node and its service.
 #[derive(Clone, Debug, Default)]
@@ -34,7 +39,9 @@ pub struct Settings {
     pub key_file: Option<KeyFile>,
     has_bind: bool,
     has_blank_seed: bool,
+    is_for_application: bool,
     needs_keys: bool,
+    needs_seeds: bool,
 }
 
 impl Settings {
@@ -43,11 +50,22 @@ impl Settings {
         NODE.iter().map(|field| &field.setting).chain(SERVICE.iter().map(|field| &field.setting))
     }
 
-    /// The defaults for a node inside an application. If `GRAPEVINE_KEY_FILE` is set, its operator
-    /// expects encryption, so [`start`](Settings::start) then insists on keys.
+    /// The defaults for a node inside an application, which doesn't read the environment.
+    ///
+    /// If `GRAPEVINE_KEY_FILE` or `GRAPEVINE_SEED` is set, the operator expects encryption or a
+    /// cluster, so [`start`](Settings::start) then insists on keys or seeds. To start alone anyway,
+    /// set `seed` to `[]`.
     pub fn for_application() -> Settings {
-        let needs_keys = std::env::var_os("GRAPEVINE_KEY_FILE").is_some();
-        Settings { needs_keys, ..Settings::default() }
+        Settings::with_variables(|name| std::env::var_os(name))
+    }
+
+    fn with_variables(variable: impl Fn(&str) -> Option<OsString>) -> Settings {
+        Settings {
+            is_for_application: true,
+            needs_keys: variable("GRAPEVINE_KEY_FILE").is_some(),
+            needs_seeds: variable("GRAPEVINE_SEED").is_some_and(|seeds| !seeds.is_empty()),
+            ..Settings::default()
+        }
     }
 
     /// Changes a setting, or appends to it if it is a list. An empty `text` is ignored, because
@@ -70,6 +88,7 @@ impl Settings {
         }
         match name {
             "key_file" => self.key_file = Some(KeyFile::new(text)),
+            "seed" if self.is_for_application && text == NO_SEEDS => self.needs_seeds = false,
             "set" => {
                 let (key, value) =
                     initial_entry(text).map_err(|problem| field.setting.invalid(&problem))?;
@@ -114,14 +133,21 @@ impl Settings {
     ///
     /// # Errors
     /// Returns any error from [`Settings::complete`], [`KeyFile::load`] or
-    /// [`ServiceBuilder::start`]. Returns [`Error::Config`] if encryption keys are missing, although
-    /// [`Settings::for_application`] has found that they are expected.
+    /// [`ServiceBuilder::start`]. Returns [`Error::Config`] if encryption keys or seeds are missing,
+    /// although [`Settings::for_application`] has found that they are expected.
     pub fn start(self) -> Result<Service, Error> {
-        let Settings { node, service, key_file, needs_keys, .. } = self.complete()?;
+        let Settings { node, service, key_file, needs_keys, needs_seeds, .. } = self.complete()?;
         if needs_keys && key_file.is_none() && node.keyring.is_none() {
             let problem = "GRAPEVINE_KEY_FILE is set, but this node doesn't read it; pass its \
                            value as this setting, or unset it to run without encryption";
             return Err(Error::config("key_file", problem.to_owned()));
+        }
+        if needs_seeds && node.seeds.is_empty() {
+            let problem = format!(
+                "GRAPEVINE_SEED is set, but this node doesn't read it; pass each of its addresses \
+                 as this setting, or set this to {NO_SEEDS} to start a new cluster"
+            );
+            return Err(Error::config("seed", problem));
         }
         let mut gossip = Builder::from(node);
         if let Some(file) = key_file {
@@ -154,6 +180,34 @@ fn initial_entry(text: &str) -> Result<(&str, Value), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn start_application(variable: &str, seeds: &[&str]) -> Result<Service, Error> {
+        let mut settings =
+            Settings::with_variables(|name| (name == "GRAPEVINE_SEED").then(|| variable.into()));
+        for seed in seeds {
+            settings.set("seed", seed)?;
+        }
+        settings.start()
+    }
+
+    #[test]
+    fn application_does_not_ignore_seeds_in_the_environment() {
+        let error = start_application("127.0.0.1:1", &[]).unwrap_err().to_string();
+        assert!(error.contains("GRAPEVINE_SEED is set"), "{error}");
+        let error = start_application("127.0.0.1:1", &[""]).unwrap_err().to_string();
+        assert!(error.contains("every entry is blank"), "{error}");
+        assert!(start_application("127.0.0.1:1", &["127.0.0.1:2"]).is_ok());
+        assert!(start_application("", &[]).is_ok());
+    }
+
+    #[test]
+    fn only_an_application_can_declare_an_empty_list_of_seeds() {
+        let alone = start_application("127.0.0.1:1", &[NO_SEEDS]).unwrap();
+        alone.wait_joined(std::time::Duration::from_secs(10)).unwrap();
+        let mut of_agent = Settings::default();
+        of_agent.set("seed", NO_SEEDS).unwrap();
+        assert!(of_agent.complete().is_err());
+    }
 
     #[test]
     fn bare_port_is_no_address() {
