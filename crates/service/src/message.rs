@@ -415,3 +415,23 @@ fn parsed(object: &Object) -> Message {
     // It was checked when the message was made.
     json::parse_object(object.as_str()).unwrap_or_default()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_that_is_too_deep_is_refused_with_the_real_limit() {
+        let nested = |fields: &str, levels: usize| {
+            format!(r#"{{{fields}"a":{}{}}}"#, "[".repeat(levels - 1), "]".repeat(levels - 1))
+        };
+        message(&nested("", 127), None).unwrap();
+        for text in [nested("", 128), nested("", 100_000), nested(r#""b":1,"b":2,"#, 128)] {
+            let refused =
+                [message(&text, None), typed_message(&text, None), message("b:1", Some(&text))];
+            for error in refused.map(|result| result.unwrap_err().to_string()) {
+                assert!(error.contains("more than 127 levels deep; flatten it"), "{error}");
+            }
+        }
+    }
+}

@@ -42,8 +42,9 @@ impl Object {
             validate(text).map_err(Refusal::NotJson)?;
         }
         let shape = scan(text, Numbers::Unchecked);
-        if shape.as_ref().ok().is_none_or(|shape| shape.is_too_deep()) {
-            // The parser's own limits take precedence.
+        if shape.is_err() {
+            // The parser's own limits take precedence, but it doesn't say what the depth limit is.
+            Shape::of(text).check_depth().map_err(Refusal::Invalid)?;
             validate(text).map_err(Refusal::NotJson)?;
         }
         let shape = shape.map_err(|change| Refusal::Invalid(change.describe()))?;
