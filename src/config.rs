@@ -223,7 +223,7 @@ impl Config {
     }
 
     /// Requires a cluster name with `data_dir`, so that a copied disk can't join the wrong cluster.
-    pub fn check_cluster_is_named(&self, bound: SocketAddr) -> Result<(), Error> {
+    pub(crate) fn check_cluster_is_named(&self, bound: SocketAddr) -> Result<(), Error> {
         let is_local = self.advertise.iter().chain([&bound]).all(|it| it.ip().is_loopback());
         if self.data_dir.is_some() && self.cluster == DEFAULT_CLUSTER && !is_local {
             let problem = "with a `data_dir`, the default name could let this node's saved keys \

@@ -27,6 +27,8 @@ pub use crate::printable::{acts, printable};
 // Distrusting other users of the host.
 #[cfg(unix)]
 pub use crate::runtime::ownership::find_planted;
+// The file that a node locks in its data directory.
+pub use crate::runtime::data_dir::LOCK as LOCK_FILE;
 // Wiping keys.
 #[cfg(feature = "encryption")]
 pub use crate::keyring::secret::overwrite_the_stack;

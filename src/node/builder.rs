@@ -43,7 +43,7 @@ use crate::value::IntoValue;
 /// ```
 #[derive(Default)]
 pub struct Builder {
-    config: Config,
+    pub(super) config: Config,
     transport: Option<Arc<dyn Transport>>,
     /// Whether the application chose the bind address.
     has_bind: bool,
@@ -55,7 +55,7 @@ pub struct Builder {
     /// A closure, so that only the programs that use a key file contain the code for it.
     pub(super) follow_key_file: Option<Box<StartHook>>,
     /// Set along with the data directory, for the same reason.
-    open_storage: Option<OpenStorage>,
+    pub(super) open_storage: Option<OpenStorage>,
 }
 
 type StartHook = dyn FnOnce(&Node) -> Result<(), Error> + Send + Sync;

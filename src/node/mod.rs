@@ -20,6 +20,7 @@ pub(crate) mod plaintext;
 mod owners;
 mod ping;
 mod reading;
+mod rehearsal;
 mod settings;
 mod subscribing;
 #[cfg(all(test, not(shuttle)))]

@@ -31,7 +31,7 @@ pub enum Listener {
 impl Listener {
     /// Refuses this socket for a node that is about to start, if other hosts could use it without
     /// a key although nobody has asked for that.
-    pub fn check_before_start(self, config: &Config) -> Result<(), Error> {
+    pub(super) fn check_before_start(self, config: &Config) -> Result<(), Error> {
         #[cfg(feature = "encryption")]
         if config.keyring.is_some() {
             return Ok(());
@@ -39,7 +39,7 @@ impl Listener {
         self.check_without_keys(config)
     }
 
-    /// Like [`Listener::check_before_start`], for a node that is running.
+    /// Like `check_before_start`, for a node that is running.
     pub fn check(self, node: &Node) -> Result<(), Error> {
         node.with_core(|core, _| {
             #[cfg(feature = "encryption")]

@@ -14,7 +14,7 @@ use crate::process::Unshared;
 use crate::protocol::saving::{Disk, Durability, IN_USE, PEERS, Saved, TABLE, explain};
 
 /// An empty file that stays in the directory, so that it can be locked even if the disk is full.
-const LOCK: &str = "lock";
+pub const LOCK: &str = "lock";
 
 /// A data directory, which is locked until this is dropped.
 pub(crate) struct DataDir {
@@ -51,9 +51,14 @@ impl DataDir {
             // A file may be missing, and loading reports any other problem.
             let _ = directory.note_version(name);
         }
+        Ok((directory, DataDir::read(path, config)?))
+    }
+
+    /// Reads a data directory, which may be missing or in use.
+    pub(crate) fn read(path: &Path, config: &Config) -> Result<Saved, Error> {
         let max_bytes = config.limits.total_bytes as u64 + config.limits.map_bytes as u64;
-        let saved = Saved::load(&config.cluster, &|name| read(&path.join(name), max_bytes));
-        Ok((directory, saved.map_err(unusable)?))
+        Saved::load(&config.cluster, &|name| read(&path.join(name), max_bytes))
+            .map_err(|problem| Error::DataDir { path: path.to_owned(), problem })
     }
 
     fn version_of(&self, name: &str) -> io::Result<Version> {

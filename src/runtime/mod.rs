@@ -2,7 +2,7 @@
 //! unlocks it, and sends the datagrams.
 
 pub(crate) mod advertise;
-mod data_dir;
+pub(crate) mod data_dir;
 pub(crate) mod host_addresses;
 #[cfg(unix)]
 pub(crate) mod ownership;

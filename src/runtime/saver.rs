@@ -1,5 +1,6 @@
 //! The saver thread, which exists because a disk can block for longer than heartbeats can wait.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::config::Config;
@@ -12,12 +13,36 @@ use crate::sync;
 
 /// Creates, locks and reads the node's data directory, if it has one.
 pub(crate) fn open(config: &mut Config) -> Result<Option<Box<dyn Storage>>, Error> {
-    let Some(path) = config.data_dir.take() else { return Ok(None) };
-    // The application may change its working directory later.
-    let path = std::path::absolute(&path).unwrap_or(path);
+    let Some(path) = fix_path(config) else { return Ok(None) };
     let (data_dir, saved) = DataDir::open(&path, config)?;
-    config.data_dir = Some(path);
     Ok(Some(Box::new(DiskStorage { data_dir, saved })))
+}
+
+/// Like [`open`], for a node that will never save anything.
+pub(crate) fn open_read_only(config: &mut Config) -> Result<Option<Box<dyn Storage>>, Error> {
+    let Some(path) = fix_path(config) else { return Ok(None) };
+    Ok(Some(Box::new(DataDir::read(&path, config)?)))
+}
+
+/// Makes the path absolute, because the application may change its working directory later.
+fn fix_path(config: &mut Config) -> Option<PathBuf> {
+    let path = config.data_dir.take()?;
+    config.data_dir = Some(std::path::absolute(&path).unwrap_or(path));
+    config.data_dir.clone()
+}
+
+impl Storage for Saved {
+    fn remembered_peers(&self) -> Vec<String> {
+        self.addresses().map(|peer| peer.to_string()).collect()
+    }
+
+    fn load(&mut self, runtime: &Arc<Runtime>) -> Result<(), Error> {
+        let saved = std::mem::take(self);
+        let wall_ms = sync::wall_clock();
+        runtime.act(&mut Output::new(), |core, _, out| core.load(saved, wall_ms, out))
+    }
+
+    fn keep_saving(&mut self, _runtime: &Arc<Runtime>) {}
 }
 
 struct DiskStorage {
@@ -28,13 +53,11 @@ struct DiskStorage {
 
 impl Storage for DiskStorage {
     fn remembered_peers(&self) -> Vec<String> {
-        self.saved.addresses().map(|peer| peer.to_string()).collect()
+        self.saved.remembered_peers()
     }
 
     fn load(&mut self, runtime: &Arc<Runtime>) -> Result<(), Error> {
-        let saved = std::mem::take(&mut self.saved);
-        let wall_ms = sync::wall_clock();
-        runtime.act(&mut Output::new(), |core, _, out| core.load(saved, wall_ms, out))
+        Storage::load(&mut self.saved, runtime)
     }
 
     fn keep_saving(&mut self, runtime: &Arc<Runtime>) {

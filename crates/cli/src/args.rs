@@ -987,7 +987,8 @@ pub struct AgentArgs {
     /// stop only when the parent process does.
     #[arg(long, requires = "stdio")]
     pub follow_parent: bool,
-    /// Check the settings and the key file, and exit without starting a node.
+    /// Check everything that a start would, except whether its ports and locks are available, and
+    /// exit. It contacts no member, runs no command and changes no file.
     #[arg(long)]
     pub check: bool,
     /// Serve metrics, a health check and a status web page at this address, such as 127.0.0.1:9100.

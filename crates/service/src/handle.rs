@@ -81,6 +81,26 @@ impl Service {
     /// [`Error::Stopped`] or [`Error::ThreadPanicked`].
     #[doc(hidden)]
     pub fn start(mut config: ServiceConfig, node: &Node) -> Result<Service, Error> {
+        Service::complete(&mut config, node)?;
+        let bound = Service::bind(&config)?;
+        Service::start_bound(config, bound, node)
+    }
+
+    /// Like [`Service::start`], but without sockets, for a node whose start is only rehearsed. Not
+    /// public API.
+    #[doc(hidden)]
+    pub fn rehearse(mut config: ServiceConfig, node: &Node) -> Result<Service, Error> {
+        Service::complete(&mut config, node)?;
+        let mut listen = config.listen;
+        // The digits of the port that the system would pick count toward the advertisement's size.
+        if let Some(addr) = listen.as_mut().filter(|addr| addr.port() == 0) {
+            addr.set_port(u16::MAX);
+        }
+        Service::start_at(listen, config, Bound::default(), node)
+    }
+
+    /// Adds the fallbacks from the environment, and checks that the service can run on this node.
+    fn complete(config: &mut ServiceConfig, node: &Node) -> Result<(), Error> {
         config.read_fallbacks()?;
         config.check()?;
         node.ensure_running()?;
@@ -88,9 +108,7 @@ impl Service {
             let problem = "calls are not simulated; test services with real nodes on loopback";
             return Err(Error::config("node", problem.to_owned()));
         }
-        Service::check_access(&config, node)?;
-        let bound = Service::bind(&config)?;
-        Service::start_bound(config, bound, node)
+        Service::check_access(config, node)
     }
 
     /// Refuses to accept calls from other hosts without a key, unless the node allows that.
@@ -116,8 +134,16 @@ impl Service {
         bound: Bound,
         node: &Node,
     ) -> Result<Service, Error> {
-        let addr = bound_addr(&bound.servers, ServerKind::Cluster)
-            .map(|addr| cluster::configured(&config, addr));
+        Service::start_at(bound_addr(&bound.servers, ServerKind::Cluster), config, bound, node)
+    }
+
+    fn start_at(
+        listen: Option<SocketAddr>,
+        config: ServiceConfig,
+        bound: Bound,
+        node: &Node,
+    ) -> Result<Service, Error> {
+        let addr = listen.map(|addr| cluster::configured(&config, addr));
         let extension = if addr.is_some() { Some(cluster::take_place(node)?) } else { None };
         let runtime = Arc::new(Runtime::new(node.clone(), extension, addr, config));
         let watched = runtime.clone();

@@ -4,15 +4,16 @@ use std::fmt::{self, Display};
 use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, lchown};
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use rustix::fs::{FlockOperation, Mode, flock};
-use rustix::process::umask;
+use rustix::process::{getegid, geteuid, getgroups, umask};
 
+use crate::agent::mode::check_writable;
 use crate::agent::running::Agent;
 use crate::agent::state::quota::Client;
 use crate::agent::{session, system};
@@ -63,6 +64,15 @@ impl ControlGroup {
             ))),
         }
     }
+
+    /// Whether this process can give a new file to the group, or the file may inherit the group.
+    fn can_have_files_in(&self, folder: &Path) -> bool {
+        let mut own = getgroups().unwrap_or_default();
+        own.push(getegid());
+        let is_member = own.iter().any(|group| group.as_raw() == self.id);
+        let may_inherit = fs::metadata(folder).is_ok_and(|folder| folder.gid() == self.id);
+        geteuid().is_root() || is_member || may_inherit
+    }
 }
 
 impl Socket {
@@ -111,18 +121,8 @@ impl Control {
     /// Binds the socket, replacing a stale one if necessary. Only this user and the members of
     /// `group` can connect.
     pub fn bind(path: PathBuf, group: Option<&ControlGroup>) -> Result<Control, Refusal> {
-        let shown = path.display().to_string();
-        let failed = |error: io::Error| {
-            Refusal::NoPlace(format!(
-                "cannot create the control socket {shown}: {error}; set --control to another path"
-            ))
-        };
-        if let Ok(Some(part)) = place::planted_part(&path) {
-            let problem = format!("{} belongs to another user", part.display());
-            return Err(failed(io::Error::other(problem)));
-        }
-        let folder =
-            path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let failed = |error| cannot_create(&path, &error);
+        let folder = check_place(&path)?;
         // Without the lock, two agents that start at the same time could remove each other's
         // socket.
         let _lock = lock(folder).map_err(failed)?;
@@ -136,15 +136,22 @@ impl Control {
         let identity = identity(&path).map_err(failed)?;
         let socket = Socket { path: path.clone(), identity };
         if let Some(group) = group {
-            socket.admit(group).map_err(|error| {
-                let name = &group.name;
-                Refusal::NoPlace(format!(
-                    "cannot give the control socket {shown} to the group {name}: {error}; run the \
-                     agent as a member of that group"
-                ))
-            })?;
+            socket.admit(group).map_err(|error| cannot_admit(&path, group, &error))?;
         }
         Ok(Control { listener, socket, path })
+    }
+
+    /// Fails as [`Control::bind`] would, unless only another agent is in the way. It changes
+    /// nothing.
+    pub fn rehearse(path: &Path, group: Option<&ControlGroup>) -> Result<(), Refusal> {
+        let folder = check_place(path)?;
+        check_writable(folder).map_err(|error| cannot_create(path, &error))?;
+        match group {
+            Some(group) if !group.can_have_files_in(folder) => {
+                Err(cannot_admit(path, group, &ErrorKind::PermissionDenied.into()))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Accepts clients, each on its own thread, until the process exits.
@@ -155,6 +162,40 @@ impl Control {
             .spawn(move || accept(&listener, &agent))?;
         Ok(self.socket)
     }
+}
+
+/// Checks that a socket may be created at this path, and returns its directory.
+fn check_place(path: &Path) -> Result<&Path, Refusal> {
+    if let Ok(Some(part)) = place::planted_part(path) {
+        let problem = format!("{} belongs to another user", part.display());
+        return Err(cannot_create(path, &io::Error::other(problem)));
+    }
+    if fs::symlink_metadata(path).is_ok_and(|is| !is.file_type().is_socket()) {
+        return Err(not_a_socket(path));
+    }
+    SocketAddr::from_pathname(path).map_err(|error| cannot_create(path, &error))?;
+    Ok(path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+}
+
+fn cannot_create(path: &Path, error: &io::Error) -> Refusal {
+    Refusal::NoPlace(format!(
+        "cannot create the control socket {}: {error}; set --control to another path",
+        path.display()
+    ))
+}
+
+fn not_a_socket(path: &Path) -> Refusal {
+    let shown = path.display();
+    Refusal::NoPlace(format!("{shown} exists and is not a socket; set --control to another path"))
+}
+
+fn cannot_admit(path: &Path, group: &ControlGroup, error: &io::Error) -> Refusal {
+    Refusal::NoPlace(format!(
+        "cannot give the control socket {} to the group {}: {error}; run the agent as a member of \
+         that group",
+        path.display(),
+        group.name
+    ))
 }
 
 /// Locks a directory until the result is dropped. Returns `None` if the directory cannot be read.
@@ -182,8 +223,7 @@ fn remove_stale(path: &Path) -> Result<(), Refusal> {
     let shown = path.display();
     let Ok(is) = fs::symlink_metadata(path) else { return Ok(()) };
     if !is.file_type().is_socket() {
-        let text = format!("{shown} exists and is not a socket; set --control to another path");
-        return Err(Refusal::NoPlace(text));
+        return Err(not_a_socket(path));
     }
     match UnixStream::connect(path) {
         Ok(_) => Err(Refusal::Taken(format!(

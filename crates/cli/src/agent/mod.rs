@@ -2,6 +2,7 @@
 
 // Each module uses only those before it; a test checks that.
 mod system;
+mod mode;
 mod seed_command;
 mod state;
 mod serve;
@@ -22,7 +23,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Sender, after, bounded, never, select};
-use grapevine_cluster::support::ROUTES_PREFIX;
+use grapevine_cluster::support::{ROUTES_PREFIX, SeedLookup};
 use grapevine_cluster::{Builder, Error, EventFilter, EventKind, Node, Subscription};
 use grapevine_service::Service;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
@@ -31,6 +32,7 @@ use signal_hook::iterator::Signals;
 use crate::agent::configuration::Configuration;
 use crate::agent::control::{Control, ControlGroup, Socket};
 use crate::agent::hook::Hook;
+use crate::agent::mode::Mode;
 use crate::agent::requests::joining::JOIN_WAIT;
 use crate::agent::running::{Agent, End, Parts, Setup};
 use crate::agent::serve::Commands;
@@ -127,15 +129,18 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let http = services::http_settings(args)?;
     let mut config = settings.node.clone();
     config.keyring = settings.key_file.as_ref().map(state::key_file::load).transpose()?;
-    if args.check {
-        return Ok(services::check_access(&config, &settings.service)?);
-    }
+    let mode = if args.check { Mode::Check } else { Mode::Start };
     if let Some(command) = &args.seed_command {
-        config.seed_lookups.push(seed_command::lookup(command, &settings.node));
+        config.seed_lookups.push(match mode {
+            Mode::Start => seed_command::lookup(command, &settings.node),
+            Mode::Check => SeedLookup::new("check", "seed command".to_owned(), || Ok(Vec::new())),
+        });
     }
     let deadline = args.follow_parent.then(|| Instant::now() + PREDECESSOR_TIME);
-    retry_if_in_use(deadline, || services::check_addresses(&settings.service, http.as_ref()))?;
-    let control = retry_if_in_use(deadline, || bind_control(args, config.bind.port()))?;
+    retry_if_in_use(deadline, || {
+        services::check_addresses(&settings.service, http.as_ref(), mode)
+    })?;
+    let control = retry_if_in_use(deadline, || bind_control(args, config.bind.port(), mode))?;
     let path = control.as_ref().map(|control| control.path.clone());
     let commands = Commands::new(args, path.clone(), for_calls)?;
     let ledger = Ledger::open(path.as_deref(), config.limits.keys);
@@ -143,10 +148,19 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
     let awaited = Awaited::new(&ledger, &mut config.initial, waiting);
 
     let prepare = |node: &Node| {
-        let parts = Parts::start(node, settings, commands.clone(), http.clone())?;
+        let parts = Parts::start(node, settings, commands.clone(), http.clone(), mode)?;
         let subscriptions = Subscriptions::new(node, &parts.service, hook.as_ref(), args);
         Ok((parts, subscriptions))
     };
+    // Anything that can refuse a setting belongs above this point, or in `prepare`.
+    if mode == Mode::Check {
+        // The node would report addresses that it doesn't listen on.
+        log::set_max_level(log::max_level().min(log::LevelFilter::Warn));
+        if let Some(path) = &config.data_dir {
+            mode::check_data_dir(path)?;
+        }
+        return Ok(Builder::from(config).rehearse(|node| prepare(node).map(drop))?);
+    }
     // This consumes `config`, so that its encryption keys are wiped once they are rotated out.
     let start = move || Ok(Builder::from(config.clone()).start_with(prepare)?);
     let (node, (parts, subscriptions)) = retry_if_in_use(deadline, start)?;
@@ -245,16 +259,20 @@ fn thread_failed(error: io::Error) -> Failure {
 }
 
 /// Binds the requested control socket, or the default one if there is a place for it.
-fn bind_control(args: &AgentArgs, port: u16) -> Result<Option<Control>, Failure> {
+fn bind_control(args: &AgentArgs, port: u16, mode: Mode) -> Result<Option<Control>, Failure> {
     if let Some(path) = args.control.clone() {
         let group = args.control_group.as_deref().map(ControlGroup::find).transpose()?;
-        return match Control::bind(path, group.as_ref()) {
-            Ok(control) => Ok(Some(control)),
+        let bound = match mode {
+            Mode::Start => Control::bind(path, group.as_ref()).map(Some),
+            Mode::Check => Control::rehearse(&path, group.as_ref()).map(|()| None),
+        };
+        return match bound {
+            Ok(control) => Ok(control),
             Err(control::Refusal::Taken(problem)) => Err(Failure::InUse(problem)),
             Err(problem) => Err(Failure::failed(problem)),
         };
     }
-    if args.stdio || port == 0 {
+    if args.stdio || port == 0 || mode == Mode::Check {
         return Ok(None);
     }
     let path = place::default_control(Some(port));

@@ -14,6 +14,7 @@ use grapevine_embed::settings::Settings;
 use grapevine_service::Service;
 
 use crate::agent::configuration::Configuration;
+use crate::agent::mode::Mode;
 use crate::agent::serve::Commands;
 use crate::agent::services::{self, HttpSettings};
 use crate::agent::state::key_file::Keys;
@@ -110,11 +111,13 @@ impl Parts {
         settings: &Settings,
         commands: Commands,
         http: Option<HttpSettings>,
+        mode: Mode,
     ) -> Result<Parts, Error> {
         let keys = Keys::start(settings.key_file.as_ref(), node)?;
         let shared = node.shared();
         shared.keep_history()?;
-        let service = services::start(settings.service.clone(), &commands, node)?;
+        let service = services::start(settings.service.clone(), &commands, node, mode)?;
+        let http = http.filter(|_| mode == Mode::Start);
         let http = http.map(|http| HttpServer::start(http.listen, http.token_file, &service));
         Ok(Parts { http: http.transpose()?, service, shared, keys, commands })
     }

@@ -4,10 +4,10 @@ use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use grapevine_cluster::support::Listener;
-use grapevine_cluster::{Config, Error, Node};
+use grapevine_cluster::{Error, Node};
 use grapevine_service::{Service, ServiceConfig};
 
+use crate::agent::mode::Mode;
 use crate::agent::serve::Commands;
 use crate::args::AgentArgs;
 use crate::failure::Failure;
@@ -20,27 +20,53 @@ pub struct HttpSettings {
     pub token_file: Option<PathBuf>,
 }
 
-/// Reports an address that is in use, before other members learn of this node.
-pub fn check_addresses(config: &ServiceConfig, http: Option<&HttpSettings>) -> Result<(), Failure> {
+/// Reports an address that can't be used, before other members learn of this node.
+pub fn check_addresses(
+    config: &ServiceConfig,
+    http: Option<&HttpSettings>,
+    mode: Mode,
+) -> Result<(), Failure> {
     let http = http.map(|http| http.listen);
-    for addr in [config.listen, config.listen_plain, http].into_iter().flatten() {
-        TcpListener::bind(addr).map_err(|cause| Error::bind(addr, cause))?;
+    let options =
+        [("--listen", config.listen), ("--listen-plain", config.listen_plain), ("--http", http)];
+    let mut earlier = Vec::new();
+    for (option, addr) in options {
+        let Some(addr) = addr else { continue };
+        if let Some((other, _)) = earlier.iter().find(|(_, taken)| overlap(*taken, addr)) {
+            return Err(Failure::Usage(format!(
+                "{option} {addr}: {other} uses this port already; choose another one"
+            )));
+        }
+        earlier.push((option, addr));
+        let mut tried = addr;
+        if mode == Mode::Check {
+            tried.set_port(0);
+        }
+        TcpListener::bind(tried).map_err(|cause| Error::bind(addr, cause))?;
     }
     Ok(())
 }
 
-/// Fails as a start would if the node lacks the keys or the cluster name for its addresses.
-pub fn check_access(node: &Config, service: &ServiceConfig) -> Result<(), Error> {
-    node.check_cluster_is_named(node.bind)?;
-    Listener::Gossip(node.bind).check_before_start(node)?;
-    service.listen.map_or(Ok(()), |addr| Listener::Calls(addr).check_before_start(node))
+/// Whether two listeners would compete for the same connections.
+fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    let has_wildcard = one.ip().is_unspecified() || other.ip().is_unspecified();
+    let share_host = one.ip() == other.ip() || (has_wildcard && one.is_ipv4() == other.is_ipv4());
+    one.port() != 0 && one.port() == other.port() && share_host
 }
 
 /// Starts the service on a node, and offers the `--serve` commands.
-pub fn start(config: ServiceConfig, commands: &Commands, node: &Node) -> Result<Service, Error> {
+pub fn start(
+    config: ServiceConfig,
+    commands: &Commands,
+    node: &Node,
+    mode: Mode,
+) -> Result<Service, Error> {
     // The agent marks its answers from before the join, so the library need not warn about them.
     let _ = node.wait_joined(Duration::ZERO);
-    let service = Service::start(config, node)?;
+    let service = match mode {
+        Mode::Start => Service::start(config, node)?,
+        Mode::Check => Service::rehearse(config, node)?,
+    };
     commands.offer(&service).map_err(|error| {
         let problem = match error {
             Error::Config { problem, .. } => problem,
