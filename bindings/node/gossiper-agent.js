@@ -153,6 +153,8 @@ class GossiperAgent {
     const known = [...gossiper.seeds, ...gossiper.livePeers().slice(0, REMEMBERED_PEERS)]
     // A data directory remembers the peers, and would insist on seeds at the program's next start.
     settings.seed = settings.data_dir ? this.#firstSeeds : [...new Set(known)]
+    // Only an empty list that was asked for overrides GRAPEVINE_SEED.
+    if (!this.#options.seeds && settings.seed.length === 0) delete settings.seed
     const args = argumentsOf(settings, gossiper)
     const keyDirectory = await writeKey(gossiper.presharedKey)
     if (keyDirectory) args.push(`--key-file=${join(keyDirectory, 'key')}`)

@@ -3,6 +3,8 @@
 
 const assert = require('node:assert/strict')
 const { test } = require('node:test')
+const { promisify } = require('node:util')
+const { Gossiper } = require('..')
 const { start } = require('./support')
 
 test('GRAPEVINE_SEED is refused unless the node has chosen its seeds', async (t) => {
@@ -18,4 +20,13 @@ test('GRAPEVINE_SEED is refused unless the node has chosen its seeds', async (t)
   await start(t, { seedCommand: 'echo 127.0.0.1:1' })
   process.env.GRAPEVINE_SEED = ''
   await start(t)
+})
+
+test('a Gossiper refuses GRAPEVINE_SEED unless it has seeds, even none', async (t) => {
+  process.env.GRAPEVINE_SEED = '127.0.0.1:1'
+  t.after(() => delete process.env.GRAPEVINE_SEED)
+  const begin = (gossiper) => promisify(gossiper.start).call(gossiper)
+  await assert.rejects(begin(new Gossiper({ port: 0 })), /GRAPEVINE_SEED is set/)
+  const alone = await begin(new Gossiper({ port: 0, seeds: [] }))
+  await promisify(alone.stop).call(alone)
 })
