@@ -62,9 +62,9 @@ class GossiperAgent {
   #ticks = 0
   #bytesSent = new Map()
 
-  constructor(gossiper, { program, settings }) {
+  constructor(gossiper, { program, seeds, settings }) {
     this.#gossiper = gossiper
-    this.#options = { program, settings }
+    this.#options = { program, seeds, settings }
     this.#mirror = new Mirror(gossiper.peers, (...report) => this.report(...report))
   }
 
