@@ -17,9 +17,9 @@ pub fn join(name: &str, family: Family) {
         all.iter().map(|index| network.peer(*index)).collect();
     assert_eq!(distinct.len(), HOSTS);
 
-    for index in 0..HOSTS {
-        network.hosts[index].set("name", &format!("node {index}, renamed"));
-        network.hosts[index].delete("long");
+    for (index, host) in network.hosts.iter_mut().enumerate() {
+        host.set("name", &format!("node {index}, renamed"));
+        host.delete("long");
     }
     let rewritten = network.agree(&all, LONG);
     network.say(&format!(
