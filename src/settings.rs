@@ -26,6 +26,7 @@ const OF_THE_AGENT: &[&str] = &[
     "CONFIG",
     "CONTROL",
     "CONTROL_GROUP",
+    "DEFAULT_KEY_FILE",
     "EVENT",
     "EVENT_PEER",
     "EVENT_PEER_NAME",

@@ -937,6 +937,11 @@ pub struct AgentArgs {
     pub config: Option<PathBuf>,
     #[command(flatten)]
     pub settings: SettingArgs,
+    /// The key file to use if no option, variable or configuration file sets --key-file. This is
+    /// for packages and images that come with a key.
+    #[arg(long, env = "GRAPEVINE_DEFAULT_KEY_FILE", value_name = "FILE", value_parser = path())]
+    #[arg(value_hint = ValueHint::FilePath)]
+    pub default_key_file: Option<PathBuf>,
     /// A shell command that prints seeds, each as an IP address or HOST:PORT. It runs 15 to 20
     /// times a minute until the agent has joined, and about once a minute after that. Use the same
     /// command on every member.

@@ -23,7 +23,17 @@ const TOPICS: [(&str, &[&str]); 9] = [
     ("Node", &["name", "zone", "set", "config", "check", "log*", "json"]),
     (
         "Network and cluster",
-        &["bind", "advertise", "interface", "seed*", "data_dir", "cluster", "key_file", "allow_*"],
+        &[
+            "bind",
+            "advertise",
+            "interface",
+            "seed*",
+            "data_dir",
+            "cluster",
+            "key_file",
+            "default_key_file",
+            "allow_*",
+        ],
     ),
     ("Control and monitoring", &["control*", "http*", "stdio", "follow_parent"]),
     (

@@ -7,7 +7,8 @@ use crate::args::Args;
 use crate::failure::Failure;
 
 /// Other variables count as unset if they are empty, but these could leave the agent open.
-const FOR_SECURITY: [&str; 4] = ["CONFIG", "KEY_FILE", "PIN", "HTTP_TOKEN_FILE"];
+const FOR_SECURITY: [&str; 5] =
+    ["CONFIG", "KEY_FILE", "DEFAULT_KEY_FILE", "PIN", "HTTP_TOKEN_FILE"];
 
 /// Refuses empty security settings, and misspelled variables.
 pub fn check() -> Result<(), Failure> {

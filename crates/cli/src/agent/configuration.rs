@@ -12,6 +12,7 @@ use clap::error::ContextKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
 use grapevine_cluster::Value;
+use grapevine_cluster::keyring::KeyFile;
 use grapevine_cluster::settings::{read_variable, switch};
 use grapevine_embed::entry_from_text;
 use grapevine_embed::settings::Settings;
@@ -128,7 +129,10 @@ impl Configuration {
             }
         }
         let args = AgentArgs::from_arg_matches(&matches).map_err(Failure::failed)?;
-        let settings = args.settings.settings().map_err(|error| file.locate(error.into()))?;
+        let mut settings = args.settings.settings().map_err(|error| file.locate(error.into()))?;
+        if settings.key_file.is_none() {
+            settings.key_file = args.default_key_file.as_ref().map(KeyFile::new);
+        }
         let raw = |id: &str| matches.get_raw(id).into_iter().flatten().map(Into::into).collect();
         let values = options().into_iter().map(|id| (id.clone(), raw(&id))).collect();
         Ok(Configuration { args, settings, file, values, skipped: BTreeSet::new() })

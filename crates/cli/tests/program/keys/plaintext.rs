@@ -44,7 +44,9 @@ fn network_address_needs_a_key_or_the_setting() {
 
 #[test]
 fn check_notices_a_missing_cluster_name() {
-    let args = ["--check", "--allow-plaintext", "--bind", "0.0.0.0:0", "--data-dir", "unused"];
+    let folder = TempDir::new().unwrap();
+    let data = folder.path().to_str().unwrap();
+    let args = ["--check", "--allow-plaintext", "--bind", "0.0.0.0:0", "--data-dir", data];
     assert!(Process::start(&mut agent_command(&args)).end().misused().contains("--cluster"));
 }
 
@@ -60,5 +62,26 @@ fn turning_encryption_off_needs_the_setting() {
         assert!(agent.run(&["keyring"]).done().contains("accept"));
         let allowed = Agent::start(&[open, &keys, &["--allow-plaintext"]].concat());
         assert!(allowed.run(&["keyring", "off", "--force"]).done().contains("no keys"));
+    }
+}
+
+#[test]
+fn default_key_file_is_used_unless_a_key_file_is_set() {
+    let folder = TempDir::new().unwrap();
+    let [default, own] = ["default", "own"].map(|name| {
+        let file = key_file(&folder, name, &ring(&[&new_key()], Encryption::Accept));
+        file.path().display().to_string()
+    });
+    let config = folder.path().join("agent.toml");
+    std::fs::write(&config, format!("key_file = '{own}'")).unwrap();
+    let choices: [(&[&str], _); 3] = [
+        (&[], &default),
+        (&["--key-file", &own], &own),
+        (&["--config", config.to_str().unwrap()], &own),
+    ];
+    for (args, expected) in choices {
+        let agent =
+            Agent::start_after(&[&["--default-key-file", &default], args].concat(), without_keys);
+        assert!(agent.run(&["keyring"]).done().contains(&format!("key file {expected}\n")));
     }
 }
