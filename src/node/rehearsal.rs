@@ -40,6 +40,12 @@ struct Unplugged {
 
 impl Unplugged {
     fn bind(mut addr: SocketAddr) -> Result<Unplugged, Error> {
+        // The port may need a privilege.
+        if let Err(cause) = UdpTransport::bind(addr)
+            && cause.kind() != io::ErrorKind::AddrInUse
+        {
+            return Err(Error::Bind { addr, cause });
+        }
         let mut any_port = addr;
         any_port.set_port(0);
         let socket = UdpTransport::bind(any_port).map_err(|cause| Error::Bind { addr, cause })?;

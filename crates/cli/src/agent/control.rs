@@ -70,7 +70,10 @@ impl ControlGroup {
         let mut own = getgroups().unwrap_or_default();
         own.push(getegid());
         let is_member = own.iter().any(|group| group.as_raw() == self.id);
-        let may_inherit = fs::metadata(folder).is_ok_and(|folder| folder.gid() == self.id);
+        // On Linux, only a directory with the setgid bit passes on its group.
+        let passes_on = |mode: u32| mode & 0o2000 != 0 || !cfg!(target_os = "linux");
+        let may_inherit =
+            fs::metadata(folder).is_ok_and(|it| it.gid() == self.id && passes_on(it.mode()));
         geteuid().is_root() || is_member || may_inherit
     }
 }

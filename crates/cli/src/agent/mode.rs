@@ -26,8 +26,16 @@ pub fn check_writable(directory: &Path) -> io::Result<()> {
 
 /// Fails if a start couldn't create the data directory, or the lock file in it.
 pub fn check_data_dir(path: &Path) -> Result<(), Failure> {
-    if path.join(LOCK_FILE).exists() {
-        return Ok(());
+    let lock = path.join(LOCK_FILE);
+    if lock.exists() {
+        return access(&lock, Access::READ_OK).map_err(|error| {
+            Failure::Failed(format!(
+                "cannot use the data directory {}: cannot open {}: {error}; give this user the \
+                 directory and its files",
+                path.display(),
+                lock.display()
+            ))
+        });
     }
     let existing = path.ancestors().find(|part| part.symlink_metadata().is_ok());
     let existing = existing.unwrap_or(Path::new("."));

@@ -38,11 +38,11 @@ pub fn check_addresses(
             )));
         }
         earlier.push((option, addr));
-        let mut tried = addr;
-        if mode == Mode::Check {
-            tried.set_port(0);
+        if let Err(cause) = TcpListener::bind(addr)
+            && (mode == Mode::Start || cause.kind() != std::io::ErrorKind::AddrInUse)
+        {
+            return Err(Error::bind(addr, cause).into());
         }
-        TcpListener::bind(tried).map_err(|cause| Error::bind(addr, cause))?;
     }
     Ok(())
 }

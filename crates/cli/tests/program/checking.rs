@@ -7,6 +7,7 @@ use tempfile::TempDir;
 
 use crate::harness::agent::{agent_command, free_address};
 use crate::harness::{Agent, Ended, Process};
+use crate::keys::set_mode;
 
 fn start(args: &[&str]) -> Ended {
     Process::start(&mut agent_command(args)).end()
@@ -67,6 +68,18 @@ fn check_refuses_the_paths_that_a_start_refuses() {
         assert!(start(&args).failed().contains("data directory"));
         assert!(check(&args).failed().contains("data directory"));
     }
+}
+
+#[test]
+fn check_agrees_with_a_start_about_a_lock_file_that_is_not_ours() {
+    let folder = TempDir::new().unwrap();
+    let lock = folder.path().join("lock");
+    fs::write(&lock, "").unwrap();
+    set_mode(&lock, 0);
+    // Root may open it anyway.
+    let is_usable = fs::File::open(&lock).is_ok();
+    let ended = check(&["--data-dir", folder.path().to_str().unwrap()]);
+    assert_eq!(ended.status == Some(0), is_usable, "{ended:?}");
 }
 
 #[test]
