@@ -15,6 +15,7 @@ const PATTERN: &str = r#"{"cmd":"echo","same":{"a":[1,-0.0],"b":"\u00e4"}}"#;
 const REPEATED: &str = "an object has the same key twice";
 const TOO_LARGE: &str = "an integer doesn't fit in 64 bits";
 const TOO_PRECISE: &str = "a number has more digits than a 64-bit float can hold";
+const TOO_DEEP: &str = "nested more than 127 levels deep";
 const CUT: &str = "a string contains a lone surrogate";
 
 /// Several of these are spellings of the same text.
@@ -75,6 +76,14 @@ impl Tree {
         }
     }
 
+    fn depth(&self) -> usize {
+        match self {
+            Tree::Scalar(text) => text.starts_with('{') as usize + text.ends_with("]}") as usize,
+            Tree::List(items) => 1 + items.iter().map(Tree::depth).max().unwrap_or(0),
+            Tree::Object(fields) => 1 + fields.iter().map(|it| it.1.depth()).max().unwrap_or(0),
+        }
+    }
+
     /// Returns the first thing that parsing would change, and its key if this is an object.
     fn first_change(&self) -> Option<(String, &'static str)> {
         match self {
@@ -112,6 +121,9 @@ fn rounding_of(text: &str) -> Option<&'static str> {
 fn expected(data: &Tree, text: &str) -> Result<Value, String> {
     if ["\"\\ud83c\"", "\"\\ud83c \"", "\"\\udf47"].iter().any(|cut| text.contains(cut)) {
         return Err(CUT.to_owned());
+    }
+    if data.depth() > 127 {
+        return Err(TOO_DEEP.to_owned());
     }
     let parsed = json::parse(text).map_err(|error| format!("the data is not JSON: {error}"))?;
     if let Some((key, problem)) = data.first_change() {
@@ -168,7 +180,7 @@ fn data_means_what_its_tree_would() {
         }
     }
     assert!(arrived > 1_000, "{arrived}");
-    for kind in [REPEATED, TOO_LARGE, TOO_PRECISE, CUT, "recursion", "reserved", "another value"] {
+    for kind in [REPEATED, TOO_LARGE, TOO_PRECISE, CUT, TOO_DEEP, "reserved", "another value"] {
         assert!(errors.contains(kind), "{kind}");
     }
 }
