@@ -26,7 +26,7 @@ test('a Gossiper refuses GRAPEVINE_SEED unless it has seeds, even none', async (
   process.env.GRAPEVINE_SEED = '127.0.0.1:1'
   t.after(() => delete process.env.GRAPEVINE_SEED)
   const begin = (gossiper) => promisify(gossiper.start).call(gossiper)
-  await assert.rejects(begin(new Gossiper({ port: 0 })), /GRAPEVINE_SEED is set/)
+  await assert.rejects(begin(new Gossiper({ port: 0 })), /GRAPEVINE_SEED is set.*`seeds: /)
   const alone = await begin(new Gossiper({ port: 0, seeds: [] }))
   await promisify(alone.stop).call(alone)
 })
