@@ -27,7 +27,7 @@ WAITING_CALL_BYTES = 256 << 20
 LINGER_MS = 5000
 # A call or a result of this size makes its offer move to a link apart from the others.
 LARGE_BYTES = 128 << 10
-# Beyond this many links apart, an offer that the application reads starts on a shared link.
+# Beyond this many, an offer that the application reads starts on a shared link.
 MAX_READ_APART = 16
 # The longest that an agent waits for the answers after a withdrawal.
 MAX_WAIT_MS = 3_600_000
@@ -85,8 +85,9 @@ class CallFeed(Queue):
         self._failing_over: set[Ticket] = set()
         # An application that reads its own calls closes its offers one by one as it stops. An agent
         # without routes lets less specific actions stand in then, unless the connection ends too.
-        links_apart = sum(link.is_apart for link in self._offers.links.copy())
-        self._is_apart = not has_handler and links_apart < MAX_READ_APART
+        others = sum(feed._is_read_apart for feed in self._offers.feeds())
+        self._is_read_apart: bool = not has_handler and others < MAX_READ_APART
+        self._is_apart = self._is_read_apart
         # During a move, the link that the offer is moving to, and then the one that it has left.
         self._second_link: OfferLink | None = None
         self._is_leaving_second_link = False
