@@ -122,7 +122,7 @@ fn expected(data: &Tree, text: &str) -> Result<Value, String> {
     if ["\"\\ud83c\"", "\"\\ud83c \"", "\"\\udf47"].iter().any(|cut| text.contains(cut)) {
         return Err(CUT.to_owned());
     }
-    if data.depth() > 127 {
+    if data.depth() > 127 && serde_json::from_str::<&RawValue>(text).is_ok() {
         return Err(TOO_DEEP.to_owned());
     }
     let parsed = json::parse(text).map_err(|error| format!("the data is not JSON: {error}"))?;
