@@ -2,7 +2,6 @@
 // Helpers for the scripts. All versions of Seneca run without a log, because the scripts use
 // standard output.
 
-const { createInterface } = require('node:readline')
 
 const STARTING_MS = 60_000
 const PACKAGES = { 0.9: 'seneca-0.9', 3: 'seneca-3', 4: 'seneca-4' }
@@ -35,9 +34,14 @@ exports.print = function print(line) {
 }
 
 exports.onLines = function onLines(onLine, onEnd) {
-  createInterface({ input: process.stdin })
-    .on('line', (line) => line.trim() && onLine(JSON.parse(line)))
-    .on('close', onEnd)
+  // `readline` would also end a line at U+2028, which JSON allows in strings.
+  let rest = ''
+  process.stdin.setEncoding('utf8').on('end', onEnd)
+  process.stdin.on('data', (text) => {
+    const lines = (rest + text).split('\n')
+    rest = lines.pop()
+    for (const line of lines) if (line.trim()) onLine(JSON.parse(line))
+  })
 }
 
 exports.die = function die(error) {
