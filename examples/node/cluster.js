@@ -62,6 +62,9 @@ async function worker() {
       response.writeHead(503).end(`${error.message}\n`)
     }
   })
+  // A server that closes drops its idle connections, even one whose first request is on its way.
+  const closeIdle = server.closeIdleConnections.bind(server)
+  server.closeIdleConnections = () => setTimeout(closeIdle, 1000).unref()
   server.listen(Number(process.argv[2] ?? 8080), '127.0.0.1')
   // This event follows the last HTTP response. `close` then finishes any pending calls.
   await disconnected

@@ -58,7 +58,11 @@ async function main() {
     await node.topic('prices').publish(item, { timeout: 1000 }) // reaches every process
     response.json({})
   })
-  app.listen(Number(process.argv[2] ?? 8080), '127.0.0.1').on('close', () => node.close())
+  const server = app.listen(Number(process.argv[2] ?? 8080), '127.0.0.1')
+  server.on('close', () => node.close())
+  // A server that closes drops its idle connections, even one whose first request is on its way.
+  const closeIdle = server.closeIdleConnections.bind(server)
+  server.closeIdleConnections = () => setTimeout(closeIdle, 1000).unref()
 }
 
 main()
