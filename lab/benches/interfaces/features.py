@@ -48,7 +48,8 @@ class Session:
         self.peer = members[-1]
         self.timer = timer
         self.warmed_up: set[str] = set()
-        self.filled: set[Shape] = set()
+        # The value that each shape's keys have. A warm-up uses other values.
+        self.filled: dict[Shape, Any] = {}
 
     def measure(self, feature: str, shape: Shape, values: list[Any]) -> tuple[float, Any]:
         """Returns the CPU seconds of one operation, and the data that it moves."""
@@ -108,8 +109,8 @@ class Session:
     def listing(self, action: str, shape: Shape, value: Any) -> Operation:
         prefix = f"{shape.name}/"
         keys = numbered(prefix, shape.key_count)
-        if shape not in self.filled:
-            self.filled.add(shape)
+        if self.filled.get(shape) != value:
+            self.filled[shape] = value
             fill(self.own, keys)
         entries = [{"key": key, "value": value} for key in keys]
         return Operation(self.repeating(action, prefix), self.own, [value] * len(keys), entries)
