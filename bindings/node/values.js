@@ -22,8 +22,6 @@ const MANY_DIGITS = new RegExp('\\d'.repeat(16))
 // `JSON.rawJSON` would do for numbers, but bytes take three times as long without a placeholder.
 const PLACEHOLDER = '\ud800'
 const PLACEHOLDERS = /"\\ud800(\d+)"/g
-// The prototype of copies, in which `__proto__` is an ordinary key. Objects without one are slower.
-const NO_FIELDS = Object.create(null)
 const QUOTE = '"'.charCodeAt(0)
 const BACKSLASH = '\\'.charCodeAt(0)
 const CONVERSIONS = new Map([
@@ -245,21 +243,25 @@ class Check {
       const how = CONVERSIONS.get(name) ?? 'to a plain object, an array, a string or a Buffer'
       this.#refuse(`an instance of ${name} would come back as something else; convert it ${how}`)
     }
-    const keys = Object.keys(object)
-    const items = keys.map((key) => object[key])
-    const isSent = (item) => item !== undefined || !this.#isCall
-    const hasOnlyBytesKey = keys.includes(BYTES_KEY) && items.filter(isSent).length === 1
-    if (hasOnlyBytesKey && bytesOf({ [BYTES_KEY]: items[keys.indexOf(BYTES_KEY)] })) {
+    const copy = { ...object }
+    if (BYTES_KEY in copy) this.#checkIsNoBytes(copy)
+    for (const key of Object.keys(copy)) {
+      const item = copy[key]
+      if (item === undefined && this.#isCall) continue
+      this.#count('"":,'.length)
+      this.#string(key)
+      const checked = this.#copy(item, depth)
+      if (checked !== item) copy[key] = checked
+    }
+    return copy
+  }
+
+  #checkIsNoBytes(object) {
+    const sent = Object.entries(object).filter(([, item]) => item !== undefined || !this.#isCall)
+    if (bytesOf(Object.fromEntries(sent))) {
       const problem = `an object with only the key ${BYTES_KEY} would be read as bytes`
       this.#refuse(`${problem}; pass a Buffer, or rename the key`)
     }
-    const copy = Object.create(NO_FIELDS)
-    for (let index = 0; index < keys.length; index++) {
-      if (!isSent(items[index])) continue
-      this.#count('"":,'.length)
-      copy[this.#string(keys[index])] = this.#copy(items[index], depth)
-    }
-    return copy
   }
 
   #literal(json) {
