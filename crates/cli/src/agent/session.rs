@@ -280,8 +280,10 @@ impl Session {
         let _replying = self.replies.writing.token();
         let RequestLine { id, is_call, is_shared_write, replies_to, request, bytes } = line;
         match request.and_then(|request| self.dispatch(&id, request, bytes)) {
-            Ok(Outcome::Reply(reply)) => self.reply_now(&id, reply_line(&id, Ok(reply))),
-            Ok(Outcome::Partial(reply)) => self.reply_now(&id, partial_reply_line(&id, reply)),
+            Ok(Outcome::Reply(reply)) => {
+                self.reply_now(&id, reply, |id, it| reply_line(id, Ok(it)))
+            }
+            Ok(Outcome::Partial(reply)) => self.reply_now(&id, reply, partial_reply_line),
             Ok(Outcome::Wait(wait)) => self
                 .wait(&id, wait, bytes)
                 .or_else(|problem| self.write(&reply_line(&id, Err(problem)))),
@@ -541,11 +543,20 @@ impl Session {
     }
 
     /// Writes a reply, unless too much memory is taken up by those that clients haven't read.
-    fn reply_now(&self, id: &RawValue, text: String) -> io::Result<()> {
-        match self.agent.quotas.hold_reply(self.client, &text) {
-            Ok(_memory) => self.write(&text),
+    fn reply_now(
+        &self,
+        id: &RawValue,
+        reply: Reply,
+        format: fn(&RawValue, Reply) -> String,
+    ) -> io::Result<()> {
+        let quotas = &self.agent.quotas;
+        let held = quotas.check_room_for(self.client, &reply).and_then(|()| {
+            let text = format(id, reply);
+            Ok((quotas.hold_reply(self.client, text.len())?, text))
+        });
+        match held {
+            Ok((_memory, text)) => self.write(&text),
             Err(problem) => {
-                drop(text);
                 self.write(&reply_line(id, Err(ReplyError { not_run: false, ..problem })))
             }
         }
@@ -569,7 +580,7 @@ impl Session {
         let reply = move || {
             let _held = (pending, id_memory);
             let mut text = reply_line(&id, work(&agent));
-            let memory = agent.quotas.hold_reply(client, &text);
+            let memory = agent.quotas.hold_reply(client, text.len());
             if let Err(problem) = &memory {
                 let why = format!("the result was dropped, because {}", problem.message);
                 text = reply_line(&id, Err(ReplyError::new("result_too_large", why)));

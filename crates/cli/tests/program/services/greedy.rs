@@ -82,7 +82,8 @@ fn calls_in_a_row_share_their_threads() {
 #[test]
 #[ignore = "slow"]
 fn unread_lists_are_limited() {
-    let agent = Agent::start(&[]);
+    // This is glibc's default on eight cores.
+    let agent = Agent::start_after(&[], |command| _ = command.env("MALLOC_ARENA_MAX", "64"));
     let mut talk = agent.connect();
     for n in 0..200 {
         talk.done(json!({"do": "shared_set", "key": n.to_string(), "value": "x".repeat(50_000)}));
@@ -96,6 +97,13 @@ fn unread_lists_are_limited() {
     let streams: Vec<UnixStream> = (0..14).map(unread).collect();
     assert!(talk.refused("overloaded", json!({"do": "shared_list"})).contains("unread results"));
     talk.done(json!({"do": "shared_get", "key": "1"}));
+    let resident_pages = || {
+        let sizes = fs::read_to_string(format!("/proc/{}/statm", agent.process.id())).ok()?;
+        sizes.split(' ').nth(1)?.parse::<usize>().ok()
+    };
+    let before = resident_pages();
+    let _refused: Vec<UnixStream> = (0..30).map(unread).collect();
+    assert!(resident_pages() <= before.map(|pages| pages * 3 / 2), "refused lists take up memory");
     drop(streams);
     until("the memory is free again", || talk.ask(json!({"do": "shared_list"}))["ok"] == true);
 }
