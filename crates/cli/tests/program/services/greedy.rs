@@ -85,8 +85,8 @@ fn unread_lists_are_limited() {
     // This is glibc's default on eight cores.
     let agent = Agent::start_after(&[], |command| _ = command.env("MALLOC_ARENA_MAX", "64"));
     let mut talk = agent.connect();
-    for n in 0..200 {
-        talk.done(json!({"do": "shared_set", "key": n.to_string(), "value": "x".repeat(50_000)}));
+    for n in 0..800 {
+        talk.done(json!({"do": "shared_set", "key": n.to_string(), "value": "x".repeat(10_000)}));
     }
     let unread = |_| {
         let mut stream = UnixStream::connect(&agent.control).unwrap();
@@ -94,7 +94,7 @@ fn unread_lists_are_limited() {
         stream.read_exact(&mut [0]).unwrap();
         stream
     };
-    let streams: Vec<UnixStream> = (0..14).map(unread).collect();
+    let streams: Vec<UnixStream> = (0..17).map(unread).collect();
     assert!(talk.refused("overloaded", json!({"do": "shared_list"})).contains("unread results"));
     talk.done(json!({"do": "shared_get", "key": "1"}));
     let resident_pages = || {
@@ -103,7 +103,8 @@ fn unread_lists_are_limited() {
     };
     let before = resident_pages();
     let _refused: Vec<UnixStream> = (0..30).map(unread).collect();
-    assert!(resident_pages() <= before.map(|pages| pages * 3 / 2), "refused lists take up memory");
+    // Each thread still keeps the memory of the entries, but not of their text.
+    assert!(resident_pages() <= before.map(|pages| pages * 11 / 5), "refused lists were formatted");
     drop(streams);
     until("the memory is free again", || talk.ask(json!({"do": "shared_list"}))["ok"] == true);
 }
