@@ -7,6 +7,7 @@ use grapevine_cluster::Node;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::harness::agent::free_address;
 use crate::harness::process::is_running;
 use crate::harness::process::key_file;
 use crate::harness::{Agent, LONG, is_keyed, lines, quoted, run, until};
@@ -37,17 +38,28 @@ impl Hooked {
         self.lines(file)
     }
 
-    /// Lets members named `m0`, `m1` and so on join and leave, one after the other.
+    /// Lets members named `m0`, `m1` and so on join and leave, one after the other. The system may
+    /// give one of them the port of an earlier one.
     fn visit(&self, count: usize) {
+        self.visit_from(&vec!["127.0.0.1:0"; count]);
+    }
+
+    fn visit_from(&self, addresses: &[&str]) {
         let mut talk = self.agent.connect();
         talk.done(json!({"do": "events"}));
-        for n in 0..count {
+        for (n, address) in addresses.iter().enumerate() {
             let name = format!("m{n}");
-            let mut builder = Node::builder().seed(&self.agent.peer).name(&name);
-            if is_keyed() {
-                builder = builder.key_file(key_file());
-            }
-            let node = builder.start().unwrap();
+            let mut node = None;
+            // Another test's child process may still have a copy of the previous member's socket.
+            until("the address is free", || {
+                let mut builder = Node::builder().bind(address).seed(&self.agent.peer).name(&name);
+                if is_keyed() {
+                    builder = builder.key_file(key_file());
+                }
+                node = builder.start().ok();
+                node.is_some()
+            });
+            let node = node.unwrap();
             talk.event(json!({"event": "peer_alive", "name": name}));
             node.wait_joined(LONG).unwrap();
             node.leave(LONG).unwrap();
@@ -214,6 +226,7 @@ fn concurrent_commands_are_limited() {
     assert!(places.contains(&"3".to_owned()), "the commands do not run concurrently: {places:?}");
 }
 
+/// `m1` takes over the address of `m0`, and so counts as the same member.
 #[test]
 fn events_of_one_member_stay_in_order_without_holding_up_the_others() {
     let command = "
@@ -223,10 +236,14 @@ fn events_of_one_member_stay_in_order_without_holding_up_the_others() {
         echo $GRAPEVINE_EVENT_PEER_NAME $GRAPEVINE_EVENT >> events";
     let hooked =
         Hooked::start(command, &["--on-event-names", "peer_alive,peer_left", "--on-event-jobs=2"]);
-    hooked.visit(2);
-    assert_eq!(hooked.has_lines("events", 2), ["m1 peer_alive", "m1 peer_left"]);
+    let reused = free_address();
+    hooked.visit_from(&[&reused, &reused, &free_address()]);
+    assert_eq!(hooked.has_lines("events", 2), ["m2 peer_alive", "m2 peer_left"]);
     fs::write(hooked.folder.path().join("go"), "").unwrap();
-    assert_eq!(hooked.has_lines("events", 4)[2..], ["m0 peer_alive", "m0 peer_left"]);
+    assert_eq!(
+        hooked.has_lines("events", 6)[2..],
+        ["m0 peer_alive", "m0 peer_left", "m1 peer_alive", "m1 peer_left"]
+    );
 }
 
 #[test]
