@@ -41,6 +41,8 @@ pub use crate::node::plaintext::Listener;
 // The history of shared keys.
 pub use crate::protocol::state::MAX_NOTE_BYTES;
 pub use crate::shared::{KeyHistory, PastChange, PastKind};
+// Listing shared keys without copying them.
+pub use crate::shared::SharedSnapshot;
 // The routes among the shared keys.
 pub use crate::config::MAX_KEY_BYTES;
 pub use crate::protocol::state::{ROUTES_PREFIX, is_route};

@@ -10,9 +10,8 @@ use siphasher::sip::SipHasher13;
 use crate::error::Error;
 use crate::instant::Instant;
 use crate::member::{Name, milliseconds_if_any};
-use crate::node::backend::Backend;
 use crate::protocol::Core;
-use crate::protocol::state::{SharedRecord, is_listed_under};
+use crate::protocol::state::SharedRecord;
 use crate::value::{Key, Value};
 
 /// A shared key and its value.
@@ -96,23 +95,6 @@ impl SharedEntry {
 
     pub(super) fn read(core: &Core, now: Instant, key: &str) -> Option<SharedEntry> {
         SharedEntry::new(now, key.into(), core.table().get(key)?)
-    }
-
-    pub(super) fn list(backend: &Backend, prefix: &str, limit: usize) -> (Vec<SharedEntry>, usize) {
-        // The entries are built from a snapshot, without the node's lock.
-        let (rows, now) = backend.read(|core, now| (core.table().rows().clone(), now));
-        let mut first = Vec::new();
-        let mut others = 0;
-        let rows = rows.iter_from(prefix).take_while(|(key, _)| key.starts_with(prefix));
-        for (key, row) in rows.filter(|(key, _)| is_listed_under(prefix, key)) {
-            if first.len() < limit {
-                first.extend(SharedEntry::new(now, key.clone(), &row.record));
-            } else if row.record.value(now).is_some() {
-                others += 1;
-            }
-        }
-        let count = first.len() + others;
-        (first, count)
     }
 }
 

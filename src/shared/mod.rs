@@ -4,6 +4,7 @@
 //! in `protocol::replication::shared`.
 
 mod entry;
+mod snapshot;
 mod conflicts;
 mod contests;
 mod watch;
@@ -16,3 +17,4 @@ pub use edit::SharedEdit;
 pub use entry::{Removal, SharedEntry};
 pub use history::{KeyHistory, PastChange, PastKind};
 pub use keys::{SharedKeys, SharedWrite};
+pub use snapshot::SharedSnapshot;

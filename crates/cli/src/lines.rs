@@ -1,18 +1,24 @@
 //! Reads lines of bounded length, and writes whole lines.
 
 use std::io::{self, Read, Write};
+use std::mem::take;
 use std::ops::Range;
 use std::os::fd::AsFd;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use serde::Serialize;
 use zeroize::zeroize_bytes;
+
+use crate::plain::printable_json;
 
 /// The read size, which is large enough to bypass the standard input buffer.
 const BUFFER_BYTES: usize = 8 << 10;
 /// Lines that are ready at the same time are written together, until they add up to this size.
 const BATCH_BYTES: usize = 32 << 10;
+/// A longer line of JSON is written in pieces of up to twice this size.
+const PIECE_BYTES: usize = 64 << 10;
 
 /// Reads lines, skipping any that are too long. A line may contain encryption keys, so its memory
 /// is overwritten before the next line is read.
@@ -146,7 +152,9 @@ impl Writer {
 
     /// Writes a line, which must include its newline.
     pub fn write(&self, line: &str) -> io::Result<()> {
-        self.write_releasing(line, ())
+        let mut output = self.lock();
+        output.write_all(line.as_bytes())?;
+        output.flush()
     }
 
     /// Writes lines in batches. Other threads can write between two batches.
@@ -172,13 +180,54 @@ impl Writer {
         self.write(&batch)
     }
 
-    /// Writes a line, and drops `held` when it is this line's turn: after waiting for a slow
-    /// reader, but before the reader can react to the line.
-    pub fn write_releasing<T>(&self, line: &str, held: T) -> io::Result<()> {
-        let mut output = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Writes a line of JSON while it is being formatted, so that a long one is never in memory.
+    ///
+    /// Drops `held` when it is this line's turn: after waiting for a slow reader, but before the
+    /// reader can react to the line.
+    pub fn write_json<T>(&self, json: &impl Serialize, held: T) -> io::Result<()> {
+        let mut output = self.lock();
         drop(held);
-        output.write_all(line.as_bytes())?;
+        let mut line = JsonLine { output: &mut *output, piece: Vec::with_capacity(128) };
+        serde_json::to_writer(&mut line as &mut dyn Write, json)?;
+        line.write_piece("\n")?;
         output.flush()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Box<dyn Write + Send>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Passes JSON on in pieces, and escapes what a terminal would act on. It expects whole characters,
+/// which is how `serde_json` writes.
+struct JsonLine<'a> {
+    output: &'a mut dyn Write,
+    piece: Vec<u8>,
+}
+
+impl JsonLine<'_> {
+    fn write_piece(&mut self, end: &str) -> io::Result<()> {
+        let piece = String::from_utf8(take(&mut self.piece)).map_err(io::Error::other)?;
+        self.piece = (printable_json(piece) + end).into_bytes();
+        self.output.write_all(&self.piece)?;
+        self.piece.clear();
+        Ok(())
+    }
+}
+
+impl Write for JsonLine<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.piece.len() >= PIECE_BYTES {
+            self.write_piece("")?;
+        }
+        let starts_character = |&at: &usize| !matches!(bytes[at], 0x80..0xc0);
+        let length = (PIECE_BYTES..bytes.len()).find(starts_character).unwrap_or(bytes.len());
+        self.piece.extend_from_slice(&bytes[..length]);
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.write_piece("")
     }
 }
 
@@ -216,6 +265,18 @@ mod tests {
         assert!(!has_hung_up(&writer) && !has_hung_up(&std::fs::File::open("/dev/null").unwrap()));
         drop(reader);
         wait_for_hang_up(&writer);
+    }
+
+    #[test]
+    fn long_json_is_one_printable_line_wherever_its_pieces_end() {
+        for padding in 0..12 {
+            let text = "x".repeat(padding) + &"é\u{202e}🍇\u{9b}".repeat(PIECE_BYTES / 3);
+            let json = serde_json::json!({"long": text, "many": vec!["\u{202e}"; PIECE_BYTES]});
+            let file = tempfile::NamedTempFile::new().unwrap();
+            Writer::new(file.reopen().unwrap()).write_json(&json, ()).unwrap();
+            let written = std::fs::read_to_string(&file).unwrap();
+            assert!(written == printable_json(json.to_string()) + "\n", "with {padding} letters");
+        }
     }
 
     fn read(input: &[u8]) -> Vec<Option<Vec<u8>>> {

@@ -19,7 +19,8 @@ use crate::agent::state::quota::Client;
 use crate::agent::{session, system};
 use crate::failure::Failure;
 use crate::place;
-use crate::protocol::{ReplyError, reply_line};
+use crate::protocol::reply_line::ReplyLine;
+use crate::protocol::{ReplyError, line};
 
 /// How long to wait for a lock held by another starting agent, and how often to retry.
 const LOCK_TIME: Duration = Duration::from_secs(2);
@@ -284,6 +285,7 @@ fn refuse(mut stream: UnixStream) -> io::Result<()> {
     let error = ReplyError { not_run: true, ..ReplyError::new("too_many_connections", text) };
     // A client that does not read must not delay the others.
     stream.set_nonblocking(true)?;
-    let _ = stream.write_all(reply_line(serde_json::value::RawValue::NULL, Err(error)).as_bytes());
+    let reply = ReplyLine::new(serde_json::value::RawValue::NULL, Err(error));
+    let _ = stream.write_all(line(&reply).as_bytes());
     Ok(())
 }

@@ -36,7 +36,8 @@ use crate::agent::state::resume::{Known, KnownView, Resume};
 use crate::agent::state::writing::Replies;
 use crate::events::Events;
 use crate::lines::{Lines, Writer, wait_for_hang_up};
-use crate::protocol::{Reply, ReplyError, line, partial_reply_line, reply_line};
+use crate::protocol::reply_line::ReplyLine;
+use crate::protocol::{Reply, ReplyError, line};
 
 /// How long a crashed process may still exist after its files were closed.
 const ORPHAN_TIME: Duration = Duration::from_millis(100);
@@ -170,7 +171,7 @@ pub fn over_stdio(agent: &Arc<Agent>, events: Events, parent: Option<Pid>) -> io
         let client = Client::new(None);
         let mut session =
             Session::new(&agent, client, Writer::new(Timed { output: io::stdout(), client }));
-        let greeted = session.write(&line(&agent.started_event()));
+        let greeted = session.writer.write(&line(&agent.started_event()));
         let talked = greeted
             .and_then(|()| session.follow(writing, Stream::of_events(events), None))
             .and_then(|()| session.run(io::stdin()));
@@ -280,23 +281,21 @@ impl Session {
         let _replying = self.replies.writing.token();
         let RequestLine { id, is_call, is_shared_write, replies_to, request, bytes } = line;
         match request.and_then(|request| self.dispatch(&id, request, bytes)) {
-            Ok(Outcome::Reply(reply)) => {
-                self.reply_now(&id, reply, |id, it| reply_line(id, Ok(it)))
+            Ok(Outcome::Reply(reply)) => self.reply_now(&id, ReplyLine::new(&id, Ok(reply))),
+            Ok(Outcome::Partial(reply)) => self.reply_now(&id, ReplyLine::partial(&id, reply)),
+            Ok(Outcome::Wait(wait)) => {
+                self.wait(&id, wait, bytes).or_else(|problem| self.refuse(&id, problem))
             }
-            Ok(Outcome::Partial(reply)) => self.reply_now(&id, reply, partial_reply_line),
-            Ok(Outcome::Wait(wait)) => self
-                .wait(&id, wait, bytes)
-                .or_else(|problem| self.write(&reply_line(&id, Err(problem)))),
             Ok(Outcome::Started) => Ok(()),
-            Ok(Outcome::Unconfirmed(problem)) => self.write(&reply_line(&id, Err(problem))),
+            Ok(Outcome::Unconfirmed(problem)) => self.refuse(&id, problem),
             Ok(Outcome::Stream(stream)) => {
                 let memory = match self.agent.quotas.held_bytes.take_if_large(self.client, bytes) {
                     Ok(memory) => memory,
-                    Err(problem) => return self.write(&reply_line(&id, Err(problem))),
+                    Err(problem) => return self.refuse(&id, problem),
                 };
                 self.stop_following();
                 if !stream.replies_later {
-                    self.write(&reply_line(&id, Ok(Reply::Done {})))?;
+                    self.writer.write_json(&ReplyLine::new(&id, Ok(Reply::Done {})), ())?;
                 }
                 self.follow(writing, stream, memory)
             }
@@ -309,7 +308,7 @@ impl Session {
                 if is_shared_write {
                     problem = problem.unwritten();
                 }
-                self.write(&reply_line(&id, Err(problem)))
+                self.refuse(&id, problem)
             }
         }
     }
@@ -543,23 +542,18 @@ impl Session {
     }
 
     /// Writes a reply, unless too much memory is taken up by those that clients haven't read.
-    fn reply_now(
-        &self,
-        id: &RawValue,
-        reply: Reply,
-        format: fn(&RawValue, Reply) -> String,
-    ) -> io::Result<()> {
-        let quotas = &self.agent.quotas;
-        let held = quotas.check_room_for(self.client, &reply).and_then(|()| {
-            let text = format(id, reply);
-            Ok((quotas.hold_reply(self.client, text.len())?, text))
-        });
-        match held {
-            Ok((_memory, text)) => self.write(&text),
+    fn reply_now(&self, id: &RawValue, reply: ReplyLine<'_>) -> io::Result<()> {
+        match self.agent.quotas.hold_reply(self.client, reply.bytes()) {
+            Ok(_memory) => self.writer.write_json(&reply, ()),
             Err(problem) => {
-                self.write(&reply_line(id, Err(ReplyError { not_run: false, ..problem })))
+                drop(reply);
+                self.refuse(id, ReplyError { not_run: false, ..problem })
             }
         }
+    }
+
+    fn refuse(&self, id: &RawValue, problem: ReplyError) -> io::Result<()> {
+        self.writer.write_json(&ReplyLine::new(id, Err(problem)), ())
     }
 
     /// Does some work on another thread, so that other requests don't wait, and then replies. A
@@ -579,14 +573,14 @@ impl Session {
         let pending = (agent.writing(), self.replies.writing.token(), self.keep_open.clone());
         let reply = move || {
             let _held = (pending, id_memory);
-            let mut text = reply_line(&id, work(&agent));
-            let memory = agent.quotas.hold_reply(client, text.len());
+            let mut reply = ReplyLine::new(&id, work(&agent));
+            let memory = agent.quotas.hold_reply(client, reply.bytes());
             if let Err(problem) = &memory {
                 let why = format!("the result was dropped, because {}", problem.message);
-                text = reply_line(&id, Err(ReplyError::new("result_too_large", why)));
+                reply = ReplyLine::new(&id, Err(ReplyError::new("result_too_large", why)));
             }
             // The client may have closed the connection.
-            let _ = writer.write_releasing(&text, share);
+            let _ = writer.write_json(&reply, share);
         };
         let started = self.agent.crew.run(reply);
         started.map(|()| Outcome::Started).map_err(|error| ReplyError::no_thread(&error))
@@ -598,10 +592,6 @@ impl Session {
         // If the old and the new stream overlapped, a message could be written twice.
         self.stop_following();
         Ok(Outcome::Stream(request.open(&self.agent, &topic, id)))
-    }
-
-    fn write(&self, text: &str) -> io::Result<()> {
-        self.writer.write(text)
     }
 
     /// Ends the current stream, and waits for its last line.

@@ -32,9 +32,11 @@ impl<'a> SharedList<'a> {
     /// Lists the keys. Spaces around the prefix only count if a key really has them.
     pub(super) fn new(shared: &SharedKeys, typed: &'a str) -> SharedList<'a> {
         let is_exact =
-            typed == typed.trim() || shared.list_first(typed, 1).1 > 0 || was_key(shared, typed);
+            typed == typed.trim() || shared.snapshot(typed).count() > 0 || was_key(shared, typed);
         let prefix = if is_exact { typed } else { typed.trim() };
-        let (mut first, count) = shared.list_first(prefix, ENTRIES);
+        let all = shared.snapshot(prefix);
+        let count = all.count();
+        let mut first: Vec<SharedEntry> = all.entries().take(ENTRIES).collect();
         for entry in &mut first {
             entry.value = listed(&entry.value.to_string());
         }
@@ -55,6 +57,9 @@ fn was_key(shared: &SharedKeys, key: &str) -> bool {
 
 fn similar(shared: &SharedKeys, prefix: &str) -> Option<Key> {
     let wanted = prefix.trim_matches(['*', '/', '"', '\'']).to_lowercase();
-    let (entries, _) = shared.list_first("", SEARCHED);
-    entries.into_iter().map(|entry| entry.key).find(|key| key.to_lowercase().contains(&wanted))
+    let all = shared.snapshot("");
+    all.entries()
+        .take(SEARCHED)
+        .map(|entry| entry.key)
+        .find(|key| key.to_lowercase().contains(&wanted))
 }

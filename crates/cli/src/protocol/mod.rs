@@ -1,6 +1,7 @@
 //! The line protocol: its replies and events. The library defines how its own types are serialized.
 
 pub mod keyring;
+pub mod reply_line;
 pub mod services;
 pub mod shared;
 
@@ -8,7 +9,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine_cluster::support::{hide_keys, hide_value};
+use grapevine_cluster::support::{SharedSnapshot, hide_keys, hide_value};
 use grapevine_cluster::{
     Entry, Error, Event, Health, Key, Member, Name, Node, PeerAddr, SharedEntry, Value,
 };
@@ -165,9 +166,12 @@ pub enum Reply {
         changes: Vec<shared::PastLine>,
     },
     SharedEntries {
-        entries: Vec<SharedEntry>,
+        entries: SharedSnapshot,
     },
     Exported {
+        entries: shared::Exported,
+    },
+    Withheld {
         entries: Vec<shared::ExportedEntry>,
     },
     Members {
@@ -279,41 +283,6 @@ impl MemberLine {
         let drained = Drained::of(node, &info.name);
         MemberLine { values: keys.iter().filter_map(value).collect(), drained, info }
     }
-}
-
-/// Formats the reply to the request with this ID.
-pub fn reply_line(id: &RawValue, outcome: Result<Reply, ReplyError>) -> String {
-    #[derive(Serialize)]
-    #[serde(untagged)]
-    enum Line<'a> {
-        Ok {
-            id: &'a RawValue,
-            ok: bool,
-            #[serde(flatten)]
-            reply: Reply,
-        },
-        Error {
-            id: &'a RawValue,
-            error: ReplyError,
-        },
-    }
-    line(&match outcome {
-        Ok(reply) => Line::Ok { id, ok: true, reply },
-        Err(error) => Line::Error { id, error },
-    })
-}
-
-/// Formats a reply that covers only the members that a joining agent knows so far.
-pub fn partial_reply_line(id: &RawValue, reply: Reply) -> String {
-    #[derive(Serialize)]
-    struct Line<'a> {
-        id: &'a RawValue,
-        ok: bool,
-        joining: bool,
-        #[serde(flatten)]
-        reply: Reply,
-    }
-    line(&Line { id, ok: true, joining: true, reply })
 }
 
 /// An event, whose name is in the `event` field.

@@ -5,12 +5,16 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use grapevine_cluster::support::{Item, Items, KeyHistory, PastChange, read_items};
+use grapevine_cluster::support::{Item, Items, KeyHistory, PastChange, SharedSnapshot, read_items};
 use grapevine_cluster::{SharedEntry, Value};
 use grapevine_embed::{unix_milliseconds, value_from_json, whole_milliseconds};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::Reply;
+
+/// The entries in the reply to `shared_export`.
+#[derive(Debug)]
+pub struct Exported(pub SharedSnapshot);
 
 /// An entry in the reply to `shared_export`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -50,6 +54,12 @@ pub struct PastLine {
 /// A value that is serialized as its exact bytes, in Base64.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Encoded(pub Value);
+
+impl Serialize for Exported {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.entries().map(ExportedEntry::from))
+    }
+}
 
 impl From<SharedEntry> for ExportedEntry {
     fn from(entry: SharedEntry) -> ExportedEntry {

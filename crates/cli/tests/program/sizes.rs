@@ -1,11 +1,10 @@
 //! Memory follows the bytes, whatever shape the data has, and input past a limit is refused.
 
-use std::fs;
 use std::io::Write;
 
 use serde_json::{Value, json};
 
-use crate::harness::agent::threads;
+use crate::harness::agent::{figure, threads};
 use crate::harness::conversation::refusal;
 use crate::harness::process::{Ended, program_within};
 use crate::harness::{Agent, Process};
@@ -20,13 +19,6 @@ fn capped(agent: &Agent, args: &[&str], input: &str) -> Ended {
     file.write_all(input.as_bytes()).unwrap();
     command.env("GRAPEVINE_CONTROL", &agent.control).stdin(file.reopen().unwrap());
     Process::start(&mut command).end()
-}
-
-/// Reads a number from a file in the agent's directory under `/proc`.
-fn figure(agent: &Agent, file: &str, name: &str) -> usize {
-    let text = fs::read_to_string(format!("/proc/{}/{file}", agent.process.id())).unwrap();
-    let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-    line.split_whitespace().next().unwrap().parse().unwrap()
 }
 
 fn list(item: &str, count: usize) -> String {

@@ -21,6 +21,7 @@ use crate::agent::requests::waits::Wait;
 use crate::agent::running::Agent;
 use crate::agent::state::quota::Client;
 use crate::agent::state::write_log::Lifetime;
+use crate::protocol::shared::Exported;
 use crate::protocol::{Fields, Reply, ReplyError};
 
 const BACKUP_ADVICE: &str = "make the backup on another host or, if this is the last one, pass \
@@ -459,19 +460,18 @@ impl Operation {
                 Progress::Done(shared.lost_writes(&prefix).ok_or(Error::Stopped)?.into())
             }
             Operation::Export { prefix, is_backup } => {
-                let mut entries = shared.list(&prefix);
-                entries.retain(|entry| !(is_backup && is_route(&entry.key)));
-                let entries = entries.into_iter().map(Into::into).collect();
+                let mut entries = shared.snapshot(&prefix);
+                entries.retain(|key| !(is_backup && is_route(key)));
                 // A node that has stopped no longer receives changes.
                 agent.node.ensure_running()?;
                 if is_backup && let Some(reason) = shared.stale_reason() {
                     let text = format!("this agent's keys may be stale: {reason}; {BACKUP_ADVICE}");
                     return Err(ReplyError::new("stale", text));
                 }
-                Progress::Done(Reply::Exported { entries })
+                Progress::Done(Reply::Exported { entries: Exported(entries) })
             }
             Operation::List { prefix } => {
-                Progress::Done(Reply::SharedEntries { entries: shared.list(&prefix) })
+                Progress::Done(Reply::SharedEntries { entries: shared.snapshot(&prefix) })
             }
             Operation::Publish { topic, value } => {
                 topic.publish_timeout(value, Duration::ZERO)?;

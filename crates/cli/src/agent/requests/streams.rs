@@ -14,7 +14,8 @@ use crate::agent::running::Agent;
 use crate::agent::state::resume::{KnownView, Watched, change_line};
 use crate::events;
 use crate::lines::Writer;
-use crate::protocol::{EventLine, Reply, ReplyError, line, reply_line};
+use crate::protocol::reply_line::ReplyLine;
+use crate::protocol::{EventLine, Reply, ReplyError, line};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -136,7 +137,7 @@ impl Subscribe {
             let has_joined = joined.is_ok();
             if let Some(id) = unconfirmed {
                 let reply = joined.map(|()| Reply::Done {}).map_err(ReplyError::from);
-                writer.write(&reply_line(&id, reply))?;
+                writer.write_json(&ReplyLine::new(&id, reply), ())?;
             }
             if !has_joined {
                 return Ok(());

@@ -12,7 +12,7 @@ pub struct Decision {
 }
 
 pub fn list(agent: &Agent) -> Reply {
-    Reply::Exported { entries: agent.shared.withheld().into_iter().map(Into::into).collect() }
+    Reply::Withheld { entries: agent.shared.withheld().into_iter().map(Into::into).collect() }
 }
 
 impl Decision {

@@ -6,15 +6,15 @@
 //! packet switches" (1998).
 
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::{fmt, io};
 
 use grapevine_service::log_limited;
 use log::Level;
 use parking_lot::Mutex;
 
-use crate::protocol::{Reply, ReplyError};
+use crate::protocol::ReplyError;
 
 /// Lines, messages and results up to this size don't count as memory. The other limits bound their
 /// number, and a client that has used up its memory can still make ordinary requests.
@@ -96,17 +96,6 @@ impl Quotas {
     pub fn hold_reply(&self, client: Client, bytes: usize) -> Result<Option<Share>, ReplyError> {
         self.held_bytes.take_if_large(client, bytes.min(self.held_bytes.total / 3))
     }
-
-    /// Once memory is scarce, refuses a reply before it is formatted. glibc would keep the memory
-    /// of a refused one for its thread.
-    pub fn check_room_for(&self, client: Client, reply: &Reply) -> Result<(), ReplyError> {
-        if self.held_bytes.usage.lock().total < self.held_bytes.total / 4 {
-            return Ok(());
-        }
-        let mut length = Length(0);
-        let _ = serde_json::to_writer(&mut length, reply);
-        self.hold_reply(client, length.0).map(drop)
-    }
 }
 
 impl Client {
@@ -185,20 +174,6 @@ impl Drop for Share {
         usage.total -= self.amount;
         subtract(&mut usage.by_connection, self.client.connection, self.amount);
         subtract(&mut usage.by_process, self.client.process, self.amount);
-    }
-}
-
-/// Counts the bytes that are written to it.
-struct Length(usize);
-
-impl io::Write for Length {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0 += bytes.len();
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 

@@ -226,3 +226,10 @@ pub fn threads(process: &Process) -> Option<usize> {
     let folder = Path::new("/proc").join(process.id().to_string()).join("task");
     Some(folder.read_dir().ok()?.count())
 }
+
+/// Reads a number from a file in the agent's directory under `/proc`.
+pub fn figure(agent: &Agent, file: &str, name: &str) -> usize {
+    let text = std::fs::read_to_string(format!("/proc/{}/{file}", agent.process.id())).unwrap();
+    let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+    line.split_whitespace().next().unwrap().parse().unwrap()
+}

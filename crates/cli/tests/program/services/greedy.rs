@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 
 use serde_json::{Value, json};
 
 use super::{act, failure, next_call, result, send, serve};
-use crate::harness::agent::threads;
+use crate::harness::agent::{figure, threads};
 use crate::harness::conversation::refusal;
-use crate::harness::{Agent, until};
+use crate::harness::{Agent, skip, until};
 
 /// The calls wait for a join that never happens.
 #[test]
@@ -78,34 +78,41 @@ fn calls_in_a_row_share_their_threads() {
     assert!(seen.len() < 50, "{} threads", seen.len());
 }
 
-/// One process gets half of the 258 MiB for messages and replies.
+/// One process gets half of the 258 MiB for messages and replies. A list counts in full, because it
+/// keeps its values when the table no longer does.
 #[test]
 #[ignore = "slow"]
-fn unread_lists_are_limited() {
-    // This is glibc's default on eight cores.
-    let agent = Agent::start_after(&[], |command| _ = command.env("MALLOC_ARENA_MAX", "64"));
+fn unread_lists_are_limited_and_never_copied() {
+    const LIST_KB: usize = 8_000;
+    let agent = Agent::start(&[]);
     let mut talk = agent.connect();
     for n in 0..800 {
-        talk.done(json!({"do": "shared_set", "key": n.to_string(), "value": "x".repeat(10_000)}));
+        let key = format!("k/{n:03}");
+        talk.done(json!({"do": "shared_set", "key": key, "value": "x".repeat(10_000)}));
+        talk.done(json!({"do": "set", "key": key, "value": "x".repeat(10_000)}));
     }
-    let unread = |_| {
+    let peak_kb = || (!skip::without_proc()).then(|| figure(&agent, "status", "VmHWM:"));
+    let before = peak_kb();
+    let requests = ["shared_list", "shared_export", "find"].into_iter().cycle().take(60);
+    let ask = |request| {
         let mut stream = UnixStream::connect(&agent.control).unwrap();
-        stream.write_all(b"{\"do\":\"shared_list\"}\n").unwrap();
-        stream.read_exact(&mut [0]).unwrap();
-        stream
+        writeln!(stream, "{}", json!({"do": request, "prefix": "k/"})).unwrap();
+        BufReader::new(stream)
     };
-    let streams: Vec<UnixStream> = (0..17).map(unread).collect();
+    let mut first = ask("shared_list");
+    first.fill_buf().unwrap();
+    let mut others: Vec<_> = requests.map(ask).collect();
+    for other in &mut others {
+        other.fill_buf().unwrap();
+    }
     assert!(talk.refused("overloaded", json!({"do": "shared_list"})).contains("unread results"));
-    talk.done(json!({"do": "shared_get", "key": "1"}));
-    let resident_pages = || {
-        let sizes = fs::read_to_string(format!("/proc/{}/statm", agent.process.id())).ok()?;
-        sizes.split(' ').nth(1)?.parse::<usize>().ok()
-    };
-    let before = resident_pages();
-    let _refused: Vec<UnixStream> = (0..30).map(unread).collect();
-    // Each thread still keeps the memory of the entries, but not of their text.
-    assert!(resident_pages() <= before.map(|pages| pages * 11 / 5), "refused lists were formatted");
-    drop(streams);
+    let after = peak_kb();
+    assert!(after <= before.map(|kb| kb + 4 * LIST_KB), "{before:?} kB, then {after:?}");
+
+    talk.done(json!({"do": "shared_set", "key": "k/799", "value": "later"}));
+    let list: Value = serde_json::from_str(&first.lines().next().unwrap().unwrap()).unwrap();
+    assert_eq!(list["entries"][799]["value"], "x".repeat(10_000));
+    drop(others);
     until("the memory is free again", || talk.ask(json!({"do": "shared_list"}))["ok"] == true);
 }
 
