@@ -1,0 +1,119 @@
+//! The command line: every command and option, with its description and default.
+
+mod parsers;
+mod common;
+mod agent;
+mod keyring;
+mod shared;
+mod commands;
+
+use std::ffi::OsString;
+use std::sync::OnceLock;
+
+use clap::builder::Resettable;
+use clap::{Arg, CommandFactory, FromArgMatches, Parser};
+
+use crate::help;
+pub use agent::AgentArgs;
+pub use commands::{ActArgs, AnnounceArgs, CallArgs, Command, FilterArgs, MembersArgs};
+pub use common::{ClientArgs, ControlArgs, GetArgs, ValueArgs, WatchArgs};
+pub use keyring::{KeyringArgs, KeyringCommand, StepArgs};
+pub use parsers::key;
+pub use shared::{DecisionArgs, SharedCommand, SharedWriteArgs, WithheldArgs, WithheldCommand};
+
+/// Cluster membership, failure detection and shared state over UDP gossip, with service calls on
+/// top.
+///
+/// `grapevine agent` runs a node. The other commands talk to the agent on this machine, or to the
+/// one that you select with --control PATH. `grapevine COMMAND --help` explains a command.
+#[derive(Debug, Parser)]
+#[command(name = "grapevine", version, propagate_version = true, max_term_width = 110)]
+#[command(
+    after_help = "Exit status: 0 for success, 1 for a failure, 2 for a usage error, 3 if the \
+                  condition of a shared write does not hold. Logs go to \
+                  standard error; set RUST_LOG=debug for more detail."
+)]
+pub struct Args {
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// The command-line arguments. Under Python, these differ from the process's own arguments.
+static WORDS: OnceLock<Vec<OsString>> = OnceLock::new();
+
+impl Args {
+    pub fn words() -> Vec<OsString> {
+        WORDS.get().cloned().unwrap_or_default()
+    }
+
+    /// All commands and options.
+    pub fn definition() -> clap::Command {
+        let command = Args::command().mut_subcommands(|command| {
+            if command.get_name() == "agent" { help::arrange(command) } else { command }
+        });
+        without_empty_variables(help::group_commands(command))
+    }
+
+    /// Parses the command line and the environment. Exits with status 2 if they are invalid.
+    pub fn of_process(words: Vec<OsString>) -> Args {
+        // Defining the commands takes most of a short command's time, so it only happens once.
+        let mut command = Args::definition();
+        WORDS.get_or_init(|| move_options_after_command(&command, words));
+        let matches = command.try_get_matches_from_mut(Args::words());
+        let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
+        args.unwrap_or_else(|error| exit_with(&error.format(&mut command)))
+    }
+}
+
+/// Lets `--control` and `--json` come before the command. They can't be global options, because
+/// they mean something else to `agent`, which also reads them from its configuration file.
+fn move_options_after_command(mut command: &clap::Command, words: Vec<OsString>) -> Vec<OsString> {
+    let mut rest = words.into_iter().peekable();
+    let mut words = Vec::from_iter(rest.next());
+    let mut control = Vec::new();
+    let mut json = None;
+    while command.has_subcommands()
+        && let Some(word) = rest.peek()
+    {
+        if word == "--control" {
+            control.extend(rest.by_ref().take(2));
+        } else if word.as_encoded_bytes().starts_with(b"--control=") {
+            control.extend(rest.next());
+        } else if word == "--json" {
+            json = rest.next();
+        } else if let Some(subcommand) = command.find_subcommand(word) {
+            command = subcommand;
+            words.extend(rest.next());
+        } else {
+            break;
+        }
+    }
+    // An alias that includes the socket should also work for commands that need no agent.
+    if command.get_arguments().any(|option| option.get_id() == "control") {
+        words.extend(control);
+    }
+    words.extend(json.into_iter().chain(rest));
+    words
+}
+
+/// Prints a usage error without any encryption key that it quotes, and exits.
+fn exit_with(error: &clap::Error) -> ! {
+    let text = error.to_string();
+    let hidden = grapevine_cluster::support::hide_keys(&text);
+    if hidden == text {
+        error.exit();
+    }
+    clap::Error::raw(error.kind(), hidden.trim_start_matches("error: ")).exit()
+}
+
+/// Applies [`without_empty_variable`] to a command and its subcommands.
+fn without_empty_variables(command: clap::Command) -> clap::Command {
+    command.mut_args(without_empty_variable).mut_subcommands(without_empty_variables)
+}
+
+/// Treats an empty environment variable as unset, because that is how Docker Compose passes
+/// variables that have no value.
+fn without_empty_variable(arg: Arg) -> Arg {
+    let is_empty = arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+    if is_empty { arg.env(Resettable::Reset) } else { arg }
+}
