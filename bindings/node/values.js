@@ -171,7 +171,8 @@ class Check {
   jsonOf(value) {
     const copy = this.#copy(value, 0)
     try {
-      const json = JSON.stringify(copy)
+      // A library may have given all arrays or objects a `toJSON`, which the copies inherit.
+      const json = JSON.stringify(copy, 'toJSON' in Array.prototype ? withoutToJson : undefined)
       if (this.#literals.length === 0) return json
       return json.replace(PLACEHOLDERS, (_, number) => this.#literals[number])
     } catch (error) {
@@ -281,6 +282,11 @@ class Check {
   #refuse(problem) {
     throw new TypeError(`${this.#what} cannot be sent: ${problem}`)
   }
+}
+
+/** A replacer for `JSON.stringify` that ignores what `toJSON` has returned. */
+function withoutToJson(key) {
+  return this[key]
 }
 
 /** Applies `toJSON`, as for a `Date`, and unwraps a boxed primitive. */

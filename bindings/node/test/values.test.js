@@ -3,6 +3,7 @@
 
 const assert = require('node:assert/strict')
 const { test } = require('node:test')
+const { jsonOf } = require('../values')
 const { promisify } = require('node:util')
 const { Gossiper } = require('..')
 const { attach, defer, start, startAgent, until } = require('./support')
@@ -41,6 +42,27 @@ test('each value stays with its key, in whatever order an object lists its keys'
   assert.deepEqual(await node.get('k'), plain)
   await node.serve('cmd:echo', ({ value }) => value)
   assert.deepEqual(await node.act('cmd:echo', { value: reversed }), plain)
+})
+
+test('a getter is asked once, and what it has answered is sent', () => {
+  const answers = [1, NaN]
+  const value = {
+    get n() {
+      return answers.shift()
+    },
+  }
+  assert.equal(jsonOf('k', [value]), '[{"n":1}]')
+})
+
+test('what a library adds to all objects or arrays is not sent', () => {
+  for (const prototype of [Object.prototype, Array.prototype]) {
+    prototype.toJSON = () => 'unchecked'
+    try {
+      assert.equal(jsonOf('k', { list: [{}, -0] }), '{"list":[{},-0.0]}')
+    } finally {
+      delete prototype.toJSON
+    }
+  }
 })
 
 test('types survive an agent restart', async (t) => {
