@@ -246,7 +246,9 @@ class Check {
     }
     const copy = { ...object }
     if (BYTES_KEY in copy) this.#checkIsNoBytes(copy)
-    for (const key of Object.keys(copy)) {
+    // V8 reads the fields of this exact loop by position, and allocates no list of keys.
+    for (const key in copy) {
+      if (!Object.prototype.hasOwnProperty.call(copy, key)) continue
       const item = copy[key]
       if (item === undefined && this.#isCall) continue
       this.#count('"":,'.length)
@@ -297,9 +299,10 @@ function simplified(value) {
 }
 
 function isPlain(object) {
-  // Jest and `node:vm` have an `Object.prototype` of their own.
   const prototype = Object.getPrototypeOf(object)
-  return prototype === null || Object.getPrototypeOf(prototype) === null
+  if (prototype === Object.prototype || prototype === null) return true
+  // Jest and `node:vm` have an `Object.prototype` of their own.
+  return Object.getPrototypeOf(prototype) === null
 }
 
 /** Whether JSON can represent this object by its fields. It can't for a `Map` or an `Error`. */

@@ -3,9 +3,9 @@
 
 const assert = require('node:assert/strict')
 const { test } = require('node:test')
-const { jsonOf } = require('../values')
 const { promisify } = require('node:util')
 const { Gossiper } = require('..')
+const { jsonOf } = require('../values')
 const { attach, defer, start, startAgent, until } = require('./support')
 
 const v = [
