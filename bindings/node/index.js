@@ -2,8 +2,9 @@
 
 const { GrapevineError } = require('./errors')
 const { Gossiper, ServerAdapter, SocketAdapter, simpleSecureGossiper } = require('./gossiper')
-const { Node, attach, start } = require('./node')
+const { Node } = require('./node')
 const { Member } = require('./seneca')
+const { attach, start } = require('./start')
 
 /** Creates the member for a Seneca instance. It joins the cluster with `start`. */
 function Gossip(seneca, options) {
