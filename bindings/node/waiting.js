@@ -2,11 +2,12 @@
 // Deadlines, bounded queues and retries, for requests that cannot be sent immediately.
 
 const { setImmediate: nextTurn } = require('node:timers/promises')
-const { aborted, refused } = require('./errors')
+const { aborted, milliseconds, refused } = require('./errors')
 const { LinkedMap } = require('./linked-map')
 
 const MAX_WAITING = 10_000
 const WARNING_PERIOD_MS = 60_000
+const WAIT_MS = 10_000
 const RETRY_MS = 20
 const MAX_RETRY_MS = 1000
 // Node.js runs a longer timer immediately.
@@ -139,6 +140,11 @@ class Tasks {
   }
 }
 
+/** The deadline in the options of a request that waits in the agent. */
+function waitDeadline({ timeout, signal }) {
+  return new Deadline(milliseconds('timeout', timeout) ?? WAIT_MS, signal, { isEstimate: true })
+}
+
 /** Calls `send` with backoff, for as long as it is refused as overloaded and there is time. */
 async function repeatIfOverloaded(deadline, send) {
   for (let pause = RETRY_MS; ; pause = Math.min(pause * 2, MAX_RETRY_MS)) {
@@ -190,10 +196,12 @@ module.exports = {
   MAX_WAITING,
   Slots,
   Tasks,
+  WAIT_MS,
   Waiters,
   notSent,
   onAbort,
   refuseAsStopped,
   repeatIfOverloaded,
   startTimer,
+  waitDeadline,
 }
