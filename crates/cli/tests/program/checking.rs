@@ -1,9 +1,11 @@
 //! `agent --check` refuses what a start refuses, and leaves a running agent alone.
 
 use std::fs;
+use std::io::ErrorKind::PermissionDenied;
 use std::net::UdpSocket;
+use std::os::unix::fs::chown;
 
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 
 use crate::harness::agent::{agent_command, free_address};
 use crate::harness::{Agent, Ended, Process};
@@ -80,6 +82,30 @@ fn check_agrees_with_a_start_about_a_lock_file_that_is_not_ours() {
     let is_usable = fs::File::open(&lock).is_ok();
     let ended = check(&["--data-dir", folder.path().to_str().unwrap()]);
     assert_eq!(ended.status == Some(0), is_usable, "{ended:?}");
+}
+
+#[test]
+fn check_refuses_a_port_that_needs_a_privilege() {
+    let address = "127.0.0.1:1";
+    let is_denied = UdpSocket::bind(address).is_err_and(|it| it.kind() == PermissionDenied);
+    for option in ["--bind", "--listen", "--http"] {
+        let ended = check(&[option, address]);
+        assert_eq!(ended.err.contains("Permission denied"), is_denied, "{option}: {ended:?}");
+        assert_eq!(ended.status != Some(0), is_denied, "{option}: {ended:?}");
+    }
+}
+
+#[test]
+fn check_refuses_a_group_that_this_user_cannot_give_a_socket() {
+    const GROUP: u32 = 54_321;
+    let folder = TempDir::new().unwrap();
+    let file = NamedTempFile::new_in(&folder).unwrap();
+    let is_allowed = chown(&file, None, Some(GROUP)).is_ok();
+    let control = folder.path().join("control");
+    let ended =
+        check(&["--control", control.to_str().unwrap(), "--control-group", &GROUP.to_string()]);
+    assert_eq!(ended.err.contains("as a member of that group"), !is_allowed, "{ended:?}");
+    assert_eq!(ended.status == Some(0), is_allowed, "{ended:?}");
 }
 
 #[test]
