@@ -1,9 +1,8 @@
 //! Finds environment variables that were probably meant to be settings.
 
-use clap::CommandFactory;
 use grapevine_cluster::settings::{PREFIX, check_spelling};
 
-use crate::args::Args;
+use crate::args::AgentArgs;
 use crate::failure::Failure;
 
 /// Other variables count as unset if they are empty, but these could leave the agent open.
@@ -30,8 +29,8 @@ pub fn check() -> Result<(), Failure> {
 
 /// The names of the agent's variables, without the prefix.
 fn known_names() -> Vec<String> {
-    let command = Args::command();
-    let options = command.find_subcommand("agent").into_iter().flat_map(|it| it.get_arguments());
+    let command = AgentArgs::definition();
+    let options = command.get_arguments();
     let names = options.filter_map(|option| option.get_env()?.to_str()?.strip_prefix(PREFIX));
     names.map(str::to_owned).collect()
 }

@@ -143,9 +143,8 @@ impl Configuration {
         if !log::log_enabled!(log::Level::Info) {
             return;
         }
-        let command = Args::definition();
         let mut found = Vec::from_iter(self.args.config.iter().map(|it| format!("config={it:?}")));
-        for option in command.find_subcommand("agent").iter().flat_map(|it| it.get_arguments()) {
+        for option in AgentArgs::definition().get_arguments() {
             let id = option.get_id().as_str();
             let Some(values) = self.values.get(id) else { continue };
             let value = values.join(OsStr::new(","));
@@ -238,9 +237,8 @@ fn pattern_of(id: &str, text: &str) -> Option<Pattern> {
 
 /// The IDs of the options that are allowed in the file.
 fn options() -> Vec<String> {
-    let command = Args::definition();
-    let options = command.find_subcommand("agent").into_iter().flat_map(|it| it.get_arguments());
-    let ids = options.map(|option| option.get_id().to_string());
+    let command = AgentArgs::definition();
+    let ids = command.get_arguments().map(|option| option.get_id().to_string());
     ids.filter(|id| !["config", "check", "stdio", "follow_parent"].contains(&&**id)).collect()
 }
 

@@ -8,7 +8,8 @@ use clap::{Arg, ArgAction, ArgMatches, Args as Group, FromArgMatches, ValueHint}
 use grapevine_cluster::settings::{BOOLEAN, duration, name, switch};
 use grapevine_embed::settings::Settings;
 
-use super::parsers::{log_filter, not_blank, path, unix_lines};
+use super::parsers::{log_filter, not_blank, path, unix_lines, without_empty_variable};
+use crate::help;
 use crate::place;
 
 #[derive(Debug, Group)]
@@ -139,6 +140,18 @@ pub struct AgentArgs {
         default_value = "30s"
     )]
     pub on_event_timeout: Duration,
+}
+
+impl AgentArgs {
+    /// All options of the agent, including those whose variables are empty.
+    pub fn definition() -> clap::Command {
+        AgentArgs::augment_args(clap::Command::new("agent"))
+    }
+
+    /// Adds the options to the command, ready for parsing and for the help.
+    pub(super) fn define(agent: clap::Command) -> clap::Command {
+        help::arrange(AgentArgs::augment_args(agent)).mut_args(without_empty_variable)
+    }
 }
 
 /// The values given for the library's settings. Each setting has an option and an environment

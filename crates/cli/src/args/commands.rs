@@ -10,11 +10,12 @@ use grapevine_cluster::settings::{duration, name};
 use super::agent::AgentArgs;
 use super::common::{ClientArgs, ControlArgs, GetArgs, ValueArgs, WatchArgs};
 use super::keyring::KeyringArgs;
-use super::parsers::{key, path, prefix, shell_command};
+use super::parsers::{key, path, prefix, shell_command, without_empty_variable};
 use super::shared::SharedCommand;
 use crate::protocol::STATES;
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub enum Command {
     /// Run a node until SIGINT, SIGTERM or `grapevine leave`.
     ///
@@ -349,7 +350,7 @@ pub struct AnnounceArgs {
     pub agent: ControlArgs,
 }
 
-/// The member filter that `members` and `owners` accept.
+// The member filter that `members` and `owners` accept.
 #[derive(Debug, Group)]
 pub struct FilterArgs {
     /// Select only members that have these entries, such as role=web.
@@ -394,8 +395,9 @@ pub struct ActArgs {
     pub to: Option<String>,
 }
 
-/// The arguments that `act`, `act-all` and `tell-all` share.
+// The arguments that `act`, `act-all` and `tell-all` share.
 #[derive(Debug, Group)]
+#[command(mut_args = without_empty_variable)]
 pub struct CallArgs {
     /// The message, such as role:api,cmd:add,left:2. Text like 1.10 or 007 stays a string here; use
     /// the JSON argument to force a number.

@@ -6,10 +6,11 @@ use std::time::Duration;
 use clap::{Args as Group, ValueHint};
 use grapevine_cluster::settings::duration;
 
-use super::parsers::{path, prefix, shell_command};
+use super::parsers::{path, prefix, shell_command, without_empty_variable};
 
-/// Selects an agent.
+// Selects an agent.
 #[derive(Debug, Group)]
+#[command(mut_args = without_empty_variable)]
 pub struct ControlArgs {
     /// The agent's control socket [default: your agent on the port implied by GRAPEVINE_BIND or
     /// GRAPEVINE_LISTEN; without those, your agent on port 9000, or else the system service].
@@ -18,7 +19,7 @@ pub struct ControlArgs {
     pub control: Option<PathBuf>,
 }
 
-/// Options for every command that talks to an agent.
+// Options for every command that talks to an agent.
 #[derive(Debug, Group)]
 pub struct ClientArgs {
     #[command(flatten)]
@@ -28,7 +29,7 @@ pub struct ClientArgs {
     pub json: bool,
 }
 
-/// The arguments that `watch` and `shared watch` share.
+// The arguments that `watch` and `shared watch` share.
 #[derive(Debug, Group)]
 pub struct WatchArgs {
     /// Watch only the keys that start with this prefix, such as service/web/. Without the trailing
@@ -49,7 +50,7 @@ pub struct WatchArgs {
     pub client: ClientArgs,
 }
 
-/// The value that a command stores or sends.
+// The value that a command stores or sends.
 #[derive(Debug, Group)]
 pub struct ValueArgs {
     /// The value, parsed as JSON if possible and taken as a string otherwise. Text like 1.10 or
@@ -62,7 +63,7 @@ pub struct ValueArgs {
     pub raw: bool,
 }
 
-/// Options for the commands that print one value.
+// Options for the commands that print one value.
 #[derive(Debug, Group)]
 pub struct GetArgs {
     /// Print a string or bytes exactly, without escapes or an added newline.

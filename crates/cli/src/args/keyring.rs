@@ -6,7 +6,7 @@ use clap::{Args as Group, Subcommand, ValueHint};
 
 use super::common::ClientArgs;
 
-/// Options for a key rotation step.
+// Options for a key rotation step.
 #[derive(Debug, Group)]
 pub struct StepArgs {
     /// Apply the change even if it would cut off live members.

@@ -1,4 +1,8 @@
 //! The command line: every command and option, with its description and default.
+//!
+//! Defining all arguments would take most of a short command's time, so clap only defines those of
+//! the command that runs. A doc comment on a group of arguments would then replace the command's
+//! description, which is why the groups have ordinary comments.
 
 mod parsers;
 mod common;
@@ -7,11 +11,11 @@ mod keyring;
 mod shared;
 mod commands;
 
+use std::borrow::Cow;
 use std::ffi::OsString;
 use std::sync::OnceLock;
 
-use clap::builder::Resettable;
-use clap::{Arg, CommandFactory, FromArgMatches, Parser};
+use clap::{CommandFactory, FromArgMatches, Parser};
 
 use crate::help;
 pub use agent::AgentArgs;
@@ -46,17 +50,15 @@ impl Args {
         WORDS.get().cloned().unwrap_or_default()
     }
 
-    /// All commands and options.
+    /// All commands. Their arguments are defined when they are built.
     pub fn definition() -> clap::Command {
-        let command = Args::command().mut_subcommands(|command| {
-            if command.get_name() == "agent" { help::arrange(command) } else { command }
-        });
-        without_empty_variables(help::group_commands(command))
+        help::group_commands(Args::command().mut_subcommands(|command| {
+            if command.get_name() == "agent" { command.defer(AgentArgs::define) } else { command }
+        }))
     }
 
     /// Parses the command line and the environment. Exits with status 2 if they are invalid.
     pub fn of_process(words: Vec<OsString>) -> Args {
-        // Defining the commands takes most of a short command's time, so it only happens once.
         let mut command = Args::definition();
         WORDS.get_or_init(|| move_options_after_command(&command, words));
         let matches = command.try_get_matches_from_mut(Args::words());
@@ -67,7 +69,8 @@ impl Args {
 
 /// Lets `--control` and `--json` come before the command. They can't be global options, because
 /// they mean something else to `agent`, which also reads them from its configuration file.
-fn move_options_after_command(mut command: &clap::Command, words: Vec<OsString>) -> Vec<OsString> {
+fn move_options_after_command(top: &clap::Command, words: Vec<OsString>) -> Vec<OsString> {
+    let mut command = Cow::Borrowed(top);
     let mut rest = words.into_iter().peekable();
     let mut words = Vec::from_iter(rest.next());
     let mut control = Vec::new();
@@ -82,7 +85,12 @@ fn move_options_after_command(mut command: &clap::Command, words: Vec<OsString>)
         } else if word == "--json" {
             json = rest.next();
         } else if let Some(subcommand) = command.find_subcommand(word) {
-            command = subcommand;
+            let mut subcommand = subcommand.clone();
+            // Until it is built, a command shows neither its options nor optional subcommands.
+            if !subcommand.has_subcommands() {
+                subcommand.build();
+            }
+            command = Cow::Owned(subcommand);
             words.extend(rest.next());
         } else {
             break;
@@ -106,14 +114,22 @@ fn exit_with(error: &clap::Error) -> ! {
     clap::Error::raw(error.kind(), hidden.trim_start_matches("error: ")).exit()
 }
 
-/// Applies [`without_empty_variable`] to a command and its subcommands.
-fn without_empty_variables(command: clap::Command) -> clap::Command {
-    command.mut_args(without_empty_variable).mut_subcommands(without_empty_variables)
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Treats an empty environment variable as unset, because that is how Docker Compose passes
-/// variables that have no value.
-fn without_empty_variable(arg: Arg) -> Arg {
-    let is_empty = arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
-    if is_empty { arg.env(Resettable::Reset) } else { arg }
+    fn check(deferred: &clap::Command, built: &clap::Command) {
+        for command in deferred.get_subcommands() {
+            let built = built.find_subcommand(command.get_name()).unwrap();
+            assert_eq!(command.get_about(), built.get_about(), "a doc comment has replaced it");
+            check(command, built);
+        }
+    }
+
+    #[test]
+    fn arguments_leave_the_description_of_their_command_alone() {
+        let mut built = Args::definition();
+        built.build();
+        check(&Args::definition(), &built);
+    }
 }

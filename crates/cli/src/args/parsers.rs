@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::Arg;
+use clap::builder::{PathBufValueParser, Resettable, TypedValueParser};
 use grapevine_cluster::settings;
 use log::LevelFilter;
 
@@ -62,4 +63,11 @@ pub fn key(text: &str) -> Result<String, &'static str> {
         return Err("the key is empty; check for an unset shell variable");
     }
     Ok(text.to_owned())
+}
+
+/// Treats an empty environment variable as unset, because that is how Docker Compose passes
+/// variables that have no value.
+pub fn without_empty_variable(arg: Arg) -> Arg {
+    let is_empty = arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+    if is_empty { arg.env(Resettable::Reset) } else { arg }
 }

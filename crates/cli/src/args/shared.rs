@@ -10,6 +10,7 @@ use super::common::{ClientArgs, ControlArgs, GetArgs, ValueArgs, WatchArgs};
 use super::parsers::{key, prefix};
 
 #[derive(Debug, Subcommand)]
+#[command(defer = true)]
 pub enum SharedCommand {
     /// Set a shared key, and wait until the value would survive an agent crash.
     Set {
@@ -129,7 +130,7 @@ pub enum WithheldCommand {
     Drop(DecisionArgs),
 }
 
-/// The withheld keys that a decision is about.
+// The withheld keys that a decision is about.
 #[derive(Debug, Group)]
 pub struct DecisionArgs {
     /// The keys, as `shared withheld` lists them.
@@ -142,7 +143,7 @@ pub struct DecisionArgs {
     pub client: ClientArgs,
 }
 
-/// Options for the commands that change a shared key.
+// Options for the commands that change a shared key.
 #[derive(Debug, Group)]
 pub struct SharedWriteArgs {
     /// Say why you are making this change. The note starts with your user name, is up to 128 bytes
