@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import enum
-import itertools
 import json
 import math
 import os
@@ -18,18 +17,19 @@ import time
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any, Callable, NamedTuple, TypeVar
+from typing import Any, Callable, TypeVar
 
 from . import _native
 from ._copy import Copy
-from ._feeds import WAITING, ChangeFeed, EventFeed, Feed, MessageFeed
+from ._feeds import ChangeFeed, EventFeed, Feed, MessageFeed
 from ._forks import check_thread_is_safe, is_before_uwsgi_fork, not_for_children, notice_fork
-from ._link import REPLY_TIME, Connection, Link, Request, check_access, fields, in_parts
-from ._link import link_threads
+from ._link import Connection, Link, Request, check_access, fields, in_parts
 from ._log import log
 from ._offer_links import Offers
 from ._offers import CallFeed, Ticket
 from ._outages import MainLink
+from ._own_keys import OwnKeys
+from ._requests import CallRequest, CopiedRead, MessageRequest, WaitRequest
 from ._types import Entry, Error, Terms, entry_of, milliseconds, reported
 from ._values import dumps
 from ._waiting import Reply, take
@@ -58,89 +58,6 @@ class Phase(enum.IntEnum):
     # Writes and messages are refused too.
     HANDING_OVER = enum.auto()
     CLOSED = enum.auto()
-
-
-class OwnKey(NamedTuple):
-    value: str
-    expires: float
-    # Identifies the write, so it is the same for all keys of one `update`.
-    stamp: int
-    is_announced: bool
-
-
-class CallRequest(Request):
-    """A call. However often it is sent, it keeps its first deadline."""
-
-    is_work = True
-    is_cancelable = False
-
-    def __init__(self, text: str, timeout: float, idempotent: bool, parent: Ticket | None) -> None:
-        super().__init__(text, timeout + REPLY_TIME)
-        self.is_repeatable = idempotent
-        self.parent = parent
-        self._timeout = timeout
-
-    def needs_current_thread(self) -> bool:
-        # The call may come back over the link of any offer.
-        return threading.get_ident() in link_threads
-
-    def format(self) -> str | None:
-        left = self.expires - REPLY_TIME - time.monotonic()
-        if left <= 0:
-            return None
-        # An agent that was stopped reads the request late, so it needs the time of day as well.
-        deadline = milliseconds(_native.real_time() + left)
-        text = f'{self.text},"timeout_ms":{milliseconds(left)},"deadline_ms":{deadline}'
-        if self.parent and self.parent.connection.is_open:
-            text += f',"for_call":{self.parent.number}'
-        return text
-
-    def is_for_next_agent(self, error: Error) -> bool:
-        # A handler may pass on this code as well, but then its action has run.
-        return error.code == "stopped" and error.not_run
-
-    def timeout_error(self) -> Error:
-        text = f"no result within {max(self._timeout, 0):.3g} s"
-        return reported("action_timeout", text, not_run=self.not_run)
-
-
-class WaitRequest(Request):
-    """A request that waits in the agent. A restarted agent only gets the time that is left."""
-
-    def __init__(self, text: str, timeout_ms: int, reply_time: float) -> None:
-        super().__init__(text, timeout_ms / 1000 + reply_time)
-        self._deadline = time.monotonic() + timeout_ms / 1000
-
-    def format(self) -> str:
-        left = max(self._deadline - time.monotonic(), 0)
-        return f'{self.text},"timeout_ms":{milliseconds(left)}'
-
-
-class MessageRequest(WaitRequest):
-    """A message. Sent twice, it could arrive twice."""
-
-    is_work = True
-    is_message = True
-    is_repeatable = False
-    if_lost = "the request may have taken effect"
-
-    def is_for_next_agent(self, error: Error) -> bool:
-        return error.code == "stopped" and error.not_run
-
-    def timeout_error(self) -> Error | None:
-        text = "earlier messages are still waiting; publish more slowly, or use a longer timeout"
-        return reported("overloaded", text, not_run=True) if self.not_run else None
-
-
-class CopiedRead(Request):
-    """A read that the copy of the shared keys can answer instead."""
-
-    is_prompt = True
-    patience = 0.25
-    waits_for_connection = False
-
-    def is_for_next_agent(self, error: Error) -> bool:
-        return False
 
 
 class Agent:
@@ -192,9 +109,8 @@ class Agent:
         self._nested: dict[int, Ticket] = {}
         # The announcements that were made during an outage.
         self._deferred: dict[str, str] = {}
-        # Only the link's thread uses these.
-        self._own: dict[str, OwnKey] = {}
-        self._prune_at = WAITING
+        # Only the link's thread uses this.
+        self._own = OwnKeys()
 
     def is_down(self) -> bool:
         return bool(self._links) and self._links[0].is_down()
@@ -208,7 +124,7 @@ class Agent:
         return [link.confirm(self.reply_time) for link in self.offers.links.copy()]
 
     def greet(self) -> Iterable[str]:
-        yield from in_parts("restore", self._own_entries())
+        yield from in_parts("restore", self._own.entries())
         if self._copy.is_wanted:
             yield self._copy.request()
 
@@ -217,7 +133,7 @@ class Agent:
 
     def on_note(self, reply: Any) -> None:
         for key in reply.get("dropped", ()):
-            self._own.pop(key, None)
+            self._own.forget(key)
         if failed := reply.get("failed"):
             problems = (f"`{it['key']}`: {it['error']['message']}" for it in failed)
             log.warn_soon("cannot restore %s", "; ".join(problems))
@@ -563,35 +479,11 @@ class Agent:
                 return
             # A busy process reads the reply late, which must not extend the TTL.
             expires = math.inf if ttl is None else request.sent_at + ttl / 1000
-            for key, value in changes:
-                # Each key moves to the end, which keeps the keys of an update together.
-                self._own.pop(key, None)
-                if value is not None:
-                    self._own[key] = OwnKey(value, expires, reply["stamp"], is_announced)
-            self._forget_expired()
+            self._own.remember(changes, expires, reply, is_announced)
 
         request = Request(text, self.reply_time, remember)
         request.is_work = True
         return request
-
-    def _forget_expired(self) -> None:
-        if len(self._own) > self._prune_at:
-            now = time.monotonic()
-            self._own = {key: own for key, own in self._own.items() if own.expires > now}
-            self._prune_at = max(2 * len(self._own), WAITING)
-
-    def _own_entries(self) -> Iterator[str]:
-        """The keys of this process. Each update is one item, so it is never split up."""
-        now = time.monotonic()
-
-        def entry(key: str, own: OwnKey) -> str:
-            ttl = "" if own.expires == math.inf else f',"ttl_ms":{milliseconds(own.expires - now)}'
-            kind = ',"announced":true' if own.is_announced else ""
-            return f'{{"key":{dumps(key)},"value":{own.value},"stamp":{own.stamp}{ttl}{kind}}}'
-
-        alive = [(key, own) for key, own in self._own.items() if own.expires > now]
-        for _, keys in itertools.groupby(alive, lambda pair: pair[1].stamp):
-            yield ",".join(entry(key, own) for key, own in keys)
 
 
 def _check_version(health: Any) -> None:
