@@ -2,8 +2,10 @@
 // An application behaves the same in a cluster as it does on plain Seneca.
 
 const assert = require('node:assert/strict')
+const { once } = require('node:events')
 const { join } = require('node:path')
 const { test } = require('node:test')
+const { isDeepStrictEqual } = require('node:util')
 const Gossip = require('../../bindings/node')
 const { FAST, SENECA, Seneca, TIMEOUT_MS, act, add, close, fails, folder, gateway, member, pair, seneca, startAgent, until } = require('./support')
 
@@ -40,15 +42,32 @@ function hides(pattern, other) {
   return nameOf(pattern) !== nameOf(other) && route([other], msg) && best([pattern, other], msg) === pattern
 }
 
+/** The patterns that the agent at `control` has records of, in the order of their keys. */
+async function recordsAt(control) {
+  await using node = await Gossip.attach({ control, timeout: TIMEOUT_MS })
+  return (await node.shared.list('grapevine/.routes/')).map(({ value }) => value.pattern)
+}
+
 for (const agent of ['dedicated', 'shared']) {
-  test(`random patterns, globs and priors behave as on plain Seneca, with ${agent} agents`, async (t) => {
+  test(`random patterns, globs, priors and fallbacks route correctly across restarts, with ${agent} agents`, async () => {
     const { random, oneOf, draw } = randomChoices()
     const apps = Array.from({ length: 12 }, (_, index) => `a${index}`)
-    const drawPatterns = () => apps.flatMap((app) => [0, 1, 2].map(() => draw(app, ['x', 'y', '*', '', '', ''])))
+    const fallbacks = new Set()
+    const drawPatterns = () => {
+      const patterns = apps.flatMap((app) => [0, 1, 2].map(() => draw(app, ['x', 'y', '*', '', '', ''])))
+      // These are often replicated, and then only some of their providers declare a fallback.
+      patterns.push(...apps.filter(() => random() < 0.5).map((app) => ({ app })))
+      for (const pattern of patterns) if (random() < 0.4) fallbacks.add(pattern)
+      return patterns
+    }
+    const isFallbackAt = (owner, pattern) => includes(owner.patterns.filter((it) => fallbacks.has(it)), pattern)
 
     let runs
     const load = (instance, owner, patterns) => {
-      for (const pattern of patterns) hook(instance, pattern, () => runs.push({ owner, pattern }))
+      for (const pattern of patterns) {
+        const declared = fallbacks.has(pattern) ? { ...pattern, fallback$: true } : pattern
+        hook(instance, declared, () => runs.push({ owner, pattern }))
+      }
     }
     const trace = async (instance, msg) => {
       runs = []
@@ -57,24 +76,50 @@ for (const agent of ['dedicated', 'shared']) {
     }
 
     const control = join(folder, agent)
-    const seed = await startAgent('--listen', '127.0.0.1:0', '--control', control, ...CALM.slice(2))
-    const place = agent === 'shared' ? { control } : { seeds: [seed.peer], args: CALM }
+    // A restarted seed tries its saved peers, whose ports other tests may be using by then.
+    const cluster = ['--cluster', `${agent}-${process.pid}`]
+    const saved = ['--name', 'seed', '--data-dir', `${control}.saved`]
+    const startSeed = () => startAgent('--listen', '127.0.0.1:0', '--control', control, ...saved, ...cluster, ...CALM.slice(2))
+    let seed = await startSeed()
     const members = []
     const everyone = []
     const start = async (patterns) => {
-      const owner = { patterns, instance: seneca(), plain: seneca(), marker: `app:marker${everyone.length}` }
+      const owner = { patterns, instance: seneca(), plain: seneca() }
+      owner.control = agent === 'shared' ? control : `${control}-${everyone.length}`
       owner.seen = members.flatMap((other) => other.patterns)
       for (const other of members) other.seen.push(...patterns)
       const early = patterns.filter(() => random() < 0.5)
       const late = patterns.filter((it) => !early.includes(it))
       load(owner.plain, owner, [...early, ...late])
       load(owner.instance, owner, early)
+      const args = [...CALM, ...cluster, '--control', owner.control]
+      const place = agent === 'shared' ? { control } : { seeds: [seed.peer], args }
       await Gossip(owner.instance).start({ pin: 'app:*', wait: 0, ...place })
       load(owner.instance, owner, late)
-      owner.instance.add(owner.marker)
       members.push(owner)
       everyone.push(owner)
     }
+
+    /** Stops a member, and returns its patterns. */
+    const stop = async (owner) => {
+      members.splice(members.indexOf(owner), 1)
+      await close(owner.instance)
+      return owner.patterns
+    }
+
+    let markers = 0
+    /** Waits until each member has read its agent's lists again, and knows the current members. */
+    const synchronize = async () => {
+      for (const owner of members) {
+        owner.marker = `app:marker${markers++}`
+        owner.instance.add(owner.marker)
+      }
+      const isCurrent = ({ instance }) => everyone.every((it) => instance.has(it.marker) === members.includes(it))
+      await until('all know the same members', () => members.every(isCurrent))
+    }
+
+    // What has become of the messages and priors whose best pattern was absent.
+    const outcomes = { stoodIn: 0, refused: 0 }
 
     /** Follows the runs from one member to the next, and compares each step with plain Seneca. */
     const check = async (caller, msg, recorded) => {
@@ -84,12 +129,30 @@ for (const agent of ['dedicated', 'shared']) {
       const { runs: found, code } = await trace(caller.instance, msg)
       const shown = `${nameOf(msg)} ran ${found.map(({ pattern }) => nameOf(pattern)).join(' > ')}`
       assert.equal(new Set(found.map(({ pattern }) => pattern)).size, found.length, shown)
+
+      /** The pattern that gets a call for `wanted`. If that is absent, only a fallback stands in. */
+      const substitute = (wanted, nextBest, providers) => {
+        if (!wanted || !nextBest || includes(offered, wanted)) return wanted
+        const willing = providers.filter((it) => isFallbackAt(it, nextBest))
+        if (willing.length === 0) {
+          outcomes.refused++
+          return wanted
+        }
+        assert(willing.includes(found[0]?.owner), `${shown}, but a fallback should stand in for ${nameOf(wanted)}`)
+        outcomes.stoodIn++
+        return nextBest
+      }
+
+      // If the best of the offered actions is the caller's own, Seneca's router has the last word.
+      const bestOffered = best(offered, msg)
+      const isLocal = includes(caller.patterns, bestOffered ?? {})
       let next = best(expected, msg)
       if (!next || includes(caller.patterns, next)) {
         next = alone.runs[0]?.pattern
         if (!next) return assert.deepEqual([found.length, code], [0, 'act_not_found'], shown)
         assert(found[0]?.owner === caller, shown)
       }
+      next = isLocal ? substitute(next, alone.runs[0]?.pattern, [caller]) : substitute(next, bestOffered, members)
       while (next && includes(offered, next)) {
         assert.equal(nameOf(found[0]?.pattern), nameOf(next), shown)
         const { owner } = found[0]
@@ -98,41 +161,67 @@ for (const agent of ['dedicated', 'shared']) {
         const { runs: chain } = await trace(owner.plain, { ...msg, prior$: action.id })
         const isOthers = (pattern) => !includes(owner.patterns, pattern)
         const notReplicated = expected.filter(isOthers)
+        const remote = offered.filter(isOthers)
         for (const [index, { pattern }] of chain.entries()) {
           assert(found.shift()?.pattern === pattern, shown)
           const prior = chain[index + 1]?.pattern
-          const isDiverted = prior && best([prior, ...notReplicated], pattern) !== prior
+          if (!prior) break
+          const rivals = isFallbackAt(owner, prior) ? remote : notReplicated
+          const isDiverted = best([prior, ...rivals], pattern) !== prior
           if (isDiverted) return assert.deepEqual([found.length, code], [0, 'invalid_message'], shown)
         }
         // A pattern without a record only counts if the prior would get nothing else.
         const last = chain.at(-1).pattern
         next = best(notReplicated, last) ?? best(owner.seen.filter(isOthers), last)
+        next = substitute(next, best(remote, last), members)
       }
       assert.deepEqual([found.length, code], [0, next ? 'act_not_found' : undefined], shown)
     }
 
-    const node = await Gossip.attach({ control })
-    t.after(() => node.close())
     const hiding = []
-    for (const patterns of [[], drawPatterns(), drawPatterns()]) await start(patterns)
-    for (let round = 0; round < 3; round++) {
-      if (members.length === 3) await start(drawPatterns())
-      else await close(members.splice(oneOf([1, 2, 3]), 1)[0].instance)
-      const isCurrent = ({ instance }) => everyone.every((it) => instance.has(it.marker) === members.includes(it))
-      await until('all know the same members', () => members.every(isCurrent))
-      // Every pattern that has hidden another action must be recorded. Priors add more records.
+    const checkAll = async () => {
+      // Every pattern that has hidden an action other than a fallback must be recorded. Priors add
+      // more records.
       const offered = members.flatMap(({ patterns }) => patterns)
-      for (const pattern of offered) if (offered.some((it) => it.app === pattern.app && hides(pattern, it))) hiding.push(pattern)
+      const ordinary = members.flatMap((owner) => owner.patterns.filter((it) => !isFallbackAt(owner, it)))
+      for (const pattern of offered) if (ordinary.some((it) => it.app === pattern.app && hides(pattern, it))) hiding.push(pattern)
+      const controls = new Set([control, ...members.map((it) => it.control)])
       let recorded
-      await until('they are recorded', async () => {
-        recorded = (await node.shared.list('grapevine/.routes/')).map(({ value }) => Seneca.util.Jsonic(value.pattern))
-        return hiding.every((it) => includes(recorded, it))
+      await until('all agents have the records', async () => {
+        const [texts, ...copies] = await Promise.all([...controls].map(recordsAt))
+        recorded = texts.map((it) => Seneca.util.Jsonic(it))
+        return copies.every((it) => isDeepStrictEqual(it, texts)) && hiding.every((it) => includes(recorded, it))
       })
-      for (const app of [...apps, ...apps, ...apps]) {
-        const msg = draw(app, ['x', 'y', 'x', 'y', 'z', ''])
+      await synchronize()
+      const anywhere = [...apps, ...apps, ...apps].map((app) => ({ app }))
+      const absent = recorded.filter((it) => !includes(offered, it))
+      for (const target of [...absent, ...anywhere].slice(0, 30)) {
+        const msg = draw(target.app, ['x', 'y', 'x', 'y', 'z', ''])
+        for (const [key, value] of Object.entries(target)) msg[key] = value === '*' ? (msg[key] ?? 'z') : value
         for (const caller of members) await check(caller, msg, recorded)
       }
     }
+
+    for (const patterns of [[], drawPatterns(), drawPatterns(), drawPatterns()]) await start(patterns)
+    await checkAll()
+
+    // A provider stops for good, and a caller restarts once its patterns have gone.
+    await stop(oneOf(members.slice(1)))
+    const restarting = await stop(oneOf(members))
+    await synchronize()
+    await start(restarting)
+    await checkAll()
+
+    // The whole cluster restarts, with new patterns in place of one provider's.
+    const replaced = oneOf(members.filter(({ patterns }) => patterns.length > 0))
+    const kept = members.filter((it) => it !== replaced).map(({ patterns }) => patterns)
+    await Promise.all([...members].map(stop))
+    seed.child.kill('SIGTERM')
+    await once(seed.child, 'exit')
+    seed = await startSeed()
+    for (const patterns of [...kept, drawPatterns()]) await start(patterns)
+    await checkAll()
+    assert(outcomes.stoodIn > 0 && outcomes.refused > 0, JSON.stringify(outcomes))
   })
 
   /** Starts an agent, and returns its address and the options for members of its cluster. */
