@@ -162,6 +162,12 @@ test('an action can become a fallback later, and remains one under a wrapper', a
   assert.deepEqual(await node.act(SHOP), { by: SHOP })
 })
 
+test('a fallback remains one under a hook that was added before the start', async (t) => {
+  const { attach, node } = await cluster(t)
+  await attach(seneca(answering(fallback(SHOP))).add(SHOP, passOn), { pin: SHOP })
+  assert.deepEqual((await node.services())[0].fallbacks, [SHOP])
+})
+
 test('a pattern without a record never decides between two actions', async (t) => {
   const { attach, visit, records } = await cluster(t)
   const app = await attach(seneca())
