@@ -1,6 +1,6 @@
 //! Reads lines of bounded length, and writes whole lines.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::mem::take;
 use std::ops::Range;
 use std::os::fd::AsFd;
@@ -11,7 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 use zeroize::zeroize_bytes;
 
-use crate::plain::printable_json;
+use crate::plain::{may_have_controls, printable_json};
 
 /// The read size, which is large enough to bypass the standard input buffer.
 const BUFFER_BYTES: usize = 8 << 10;
@@ -187,9 +187,11 @@ impl Writer {
     pub fn write_json<T>(&self, json: &impl Serialize, held: T) -> io::Result<()> {
         let mut output = self.lock();
         drop(held);
-        let mut line = JsonLine { output: &mut *output, piece: Vec::with_capacity(128) };
-        serde_json::to_writer(&mut line as &mut dyn Write, json)?;
-        line.write_piece("\n")?;
+        let line = JsonLine { output: &mut *output, piece: Vec::new() };
+        // In a build for size, this collects short tokens much faster than a `Vec` does.
+        let mut tokens = BufWriter::with_capacity(1 << 10, line);
+        serde_json::to_writer(&mut tokens, json)?;
+        tokens.into_inner()?.write_piece("\n")?;
         output.flush()
     }
 
@@ -207,8 +209,11 @@ struct JsonLine<'a> {
 
 impl JsonLine<'_> {
     fn write_piece(&mut self, end: &str) -> io::Result<()> {
-        let piece = String::from_utf8(take(&mut self.piece)).map_err(io::Error::other)?;
-        self.piece = (printable_json(piece) + end).into_bytes();
+        if may_have_controls(&self.piece) {
+            let piece = String::from_utf8(take(&mut self.piece)).map_err(io::Error::other)?;
+            self.piece = printable_json(piece).into_bytes();
+        }
+        self.piece.extend_from_slice(end.as_bytes());
         self.output.write_all(&self.piece)?;
         self.piece.clear();
         Ok(())
@@ -222,6 +227,7 @@ impl Write for JsonLine<'_> {
         }
         let starts_character = |&at: &usize| !matches!(bytes[at], 0x80..0xc0);
         let length = (PIECE_BYTES..bytes.len()).find(starts_character).unwrap_or(bytes.len());
+        self.piece.reserve(length + "\n".len());
         self.piece.extend_from_slice(&bytes[..length]);
         Ok(length)
     }

@@ -83,10 +83,16 @@ pub fn time(unix_ms: u64) -> String {
 /// Escapes terminal control characters in JSON, keeping it valid and on one line. Outside strings,
 /// they can only be whitespace.
 pub fn printable_json(json: String) -> String {
-    // Each such character that valid JSON can contain starts with one of these bytes.
-    const STARTS: [[u8; 3]; 3] = [*b"\t\n\r", [0x7f, 0xc2, 0xd8], [0xe2; 3]];
-    STARTS.into_iter().fold(json, escape_in_json)
+    CONTROL_STARTS.into_iter().fold(json, escape_in_json)
 }
+
+/// Whether [`printable_json`] might change this JSON. That is quicker to tell than to decode it.
+pub fn may_have_controls(json: &[u8]) -> bool {
+    CONTROL_STARTS.into_iter().any(|[a, b, c]| memchr::memchr3(a, b, c, json).is_some())
+}
+
+/// Each control character that valid JSON can contain starts with one of these bytes.
+const CONTROL_STARTS: [[u8; 3]; 3] = [*b"\t\n\r", [0x7f, 0xc2, 0xd8], [0xe2; 3]];
 
 /// Escapes the control characters that start with one of these bytes.
 fn escape_in_json(json: String, [first, second, third]: [u8; 3]) -> String {

@@ -61,8 +61,7 @@ fn entry_bytes(entry: &Entry) -> usize {
 
 fn json_length(line: &ReplyLine<'_>) -> usize {
     let mut length = Length(0);
-    // As a trait object, it shares the serializer's code with the real output.
-    let _ = serde_json::to_writer(&mut length as &mut dyn Write, line);
+    let _ = serde_json::to_writer(&mut length, line);
     length.0
 }
 
