@@ -245,7 +245,6 @@ class Check {
       this.#refuse(`an instance of ${name} would come back as something else; convert it ${how}`)
     }
     const copy = { ...object }
-    if (BYTES_KEY in copy) this.#checkIsNoBytes(copy)
     // V8 reads the fields of this exact loop by position, and allocates no list of keys.
     for (const key in copy) {
       if (!Object.prototype.hasOwnProperty.call(copy, key)) continue
@@ -256,6 +255,7 @@ class Check {
       const checked = this.#copy(item, depth)
       if (checked !== item) copy[key] = checked
     }
+    if (BYTES_KEY in copy) this.#checkIsNoBytes(copy)
     return copy
   }
 

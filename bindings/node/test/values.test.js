@@ -5,7 +5,7 @@ const assert = require('node:assert/strict')
 const { test } = require('node:test')
 const { promisify } = require('node:util')
 const { Gossiper } = require('..')
-const { jsonOf } = require('../values')
+const { callJsonOf, jsonOf } = require('../values')
 const { attach, defer, start, startAgent, until } = require('./support')
 
 const v = [
@@ -62,6 +62,12 @@ test('what a library adds to all objects or arrays is not sent', () => {
     } finally {
       delete prototype.toJSON
     }
+  }
+})
+
+test('an object is refused if it only looks like bytes once its field is converted', () => {
+  for (const text of [Object('AP8='), { toJSON: () => 'AP8=' }]) {
+    assert.throws(() => callJsonOf('the message', { $bytes: text }), /would be read as bytes/)
   }
 })
 
