@@ -201,15 +201,20 @@ impl Client {
             ))
         };
         match self.lines.next() {
-            Ok(Some(Line::Bytes(bytes))) => match json::from_slice::<&RawValue>(bytes) {
-                Ok(line) if line.get().starts_with('{') => {
-                    let line = Object::of(line.get());
-                    self.lines.release();
-                    with_compact_outcome(line).map(Some)
+            Ok(Some(Line::Bytes(bytes))) => {
+                let starts_as_object = bytes.starts_with(b"{");
+                match json::from_slice::<&RawValue>(bytes) {
+                    Ok(line) if line.get().starts_with('{') => {
+                        let line = Object::of(line.get());
+                        self.lines.release();
+                        with_compact_outcome(line).map(Some)
+                    }
+                    Ok(_) => Err(foreign("a line is not an object".to_owned())),
+                    // The agent has ended in the middle of a line.
+                    Err(_) if starts_as_object && has_hung_up(&self.stream) => Ok(None),
+                    Err(error) => Err(foreign(error.to_string())),
                 }
-                Ok(_) => Err(foreign("a line is not an object".to_owned())),
-                Err(error) => Err(foreign(error.to_string())),
-            },
+            }
             Ok(Some(Line::TooLong { .. })) => Err(Failure::Failed(format!(
                 "the reply from the agent at {path} is larger than 256 MiB; select fewer keys with \
                  a longer prefix"

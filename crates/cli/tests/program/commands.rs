@@ -1,9 +1,12 @@
 //! Every command that talks to an agent: its output as text and as JSON, its exit status and its
 //! errors.
 
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixListener;
+
 use serde_json::{Value, json};
 
-use crate::harness::{Agent, Ended, LONG, Process, all_alive, has, reserved, run, until};
+use crate::harness::{Agent, Ended, LONG, Process, all_alive, has, program, reserved, run, until};
 
 /// The single line of JSON that a command printed.
 fn json_of(ended: Ended) -> Value {
@@ -452,6 +455,26 @@ fn unknown_peer_is_explained() {
         let ended = agent.run(args);
         assert_eq!(ended.status, Some(1), "{ended:?}");
         assert!(ended.err.contains("use a member's name or its ADDRESS:PORT"), "{ended:?}");
+    }
+}
+
+#[test]
+fn reply_that_is_cut_off_means_that_the_agent_has_stopped() {
+    let folder = tempfile::TempDir::new().unwrap();
+    let control = folder.path().join("control");
+    let listener = UnixListener::bind(&control).unwrap();
+    for (sent, wanted) in [
+        (&b"{\"ok\":true,\"keys\":[\"a"[..], "has stopped"),
+        (b"{\"ok\":true,\"keys\":[\"\xc3", "has stopped"),
+        (b"SSH-2.0", "another program's socket"),
+    ] {
+        let command = Process::start(program(&["keys", "--control"]).arg(&control));
+        let (mut stream, _) = listener.accept().unwrap();
+        BufReader::new(&stream).read_line(&mut String::new()).unwrap();
+        stream.write_all(sent).unwrap();
+        drop(stream);
+        let ended = command.end();
+        assert!(ended.status == Some(1) && ended.err.contains(wanted), "{ended:?}");
     }
 }
 
