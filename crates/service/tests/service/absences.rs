@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use grapevine_cluster::transport::MemoryNetwork;
 use grapevine_service::{Call, Inbox, Pattern, PrivateActions, Service};
 use serde_json::{Value, json};
 
@@ -196,8 +197,11 @@ fn forgetting_the_provider_changes_nothing() {
 fn saved_record_counts_before_the_join() {
     let _others = with_others();
     let folder = tempfile::tempdir().unwrap();
-    let specific = first(server());
-    let node = || calm().data_dir(folder.path()).seed(specific.node().addr());
+    // On a real network, the restarted node or another test's could get the seed's port.
+    let network = MemoryNetwork::new();
+    let on_network = || calm().transport(network.bind(([127, 0, 0, 1], 0).into()).unwrap());
+    let specific = server().gossip(on_network()).start().unwrap();
+    let node = || on_network().data_dir(folder.path()).seed(specific.node().addr());
     let general = server().gossip(node()).start().unwrap();
     echo(&general, PURGE, "general");
     echo(&specific, DRY, "specific");
