@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{Host, is_same_set, says};
-use crate::harness::closing::free_tcp_address;
+use crate::harness::closing::free_server_address;
 use crate::harness::{LONG, Process, lines, quoted, skip_without, until};
 
 const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/recipes");
@@ -40,7 +40,7 @@ fn nginx_loses_no_request_and_reloads_only_for_real_changes() {
         .map(|(key, value)| balancer.start(&["announce", key, value]));
     balancer.finds("service/web/typo", &["db:80"]);
 
-    let address = free_tcp_address().to_string();
+    let address = free_server_address().to_string();
     let site = recipe("nginx-site.conf").replace("listen 8080", &format!("listen {address}"));
     let nginx = Nginx::start("", &site);
     let upstream = nginx.folder.path().join("upstreams/web/servers.conf");
@@ -162,7 +162,7 @@ fn prometheus_discovers_and_scrapes_every_member() {
     let _watcher = monitor.start(&["watch", "metrics/grapevine/", "--exec", &command]);
     let configuration = recipe("prometheus.yml").replace("15s", "1s");
     fs::write(monitor.file("prometheus.yml"), configuration).unwrap();
-    let address = free_tcp_address().to_string();
+    let address = free_server_address().to_string();
     let mut prometheus = Command::new("prometheus");
     prometheus.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
     prometheus.args(["--web.listen-address", &address]).current_dir(monitor.folder.path());
@@ -201,18 +201,18 @@ fn dnsmasq_resolves_exactly_the_announced_addresses() {
     let directory = folder.path().to_str().unwrap();
     let configuration = recipe("dnsmasq.conf").replace("/var/lib/grapevine-dns", directory);
     fs::write(host.file("dnsmasq.conf"), configuration).unwrap();
-    let address = free_tcp_address().to_string();
-    let (_, port) = address.split_once(':').unwrap();
+    let address = free_server_address().to_string();
+    let (ip, port) = address.split_once(':').unwrap();
     // If root starts dnsmasq, it switches to the user `nobody`.
     let mut dnsmasq = Command::new("dnsmasq");
     dnsmasq.args(["--keep-in-foreground", "--pid-file", "--log-facility=-", "--no-resolv"]);
-    dnsmasq.args(["--bind-interfaces", "--listen-address=127.0.0.1", "--port", port]);
+    dnsmasq.args(["--bind-interfaces", "--listen-address", ip, "--port", port]);
     dnsmasq.arg("-C").arg(host.file("dnsmasq.conf"));
     let _dnsmasq = Process::start(dnsmasq.stderr(Stdio::piped()));
     let resolves = |kind: &str, addresses: &[&str]| {
         until(&format!("the name resolves to {addresses:?}"), || {
             thread::sleep(Duration::from_millis(50));
-            let query = ["@127.0.0.1", "-p", port, "+short", "web.service.internal", kind];
+            let query = [&format!("@{ip}"), "-p", port, "+short", "web.service.internal", kind];
             let answer = Command::new("dig").args(query).output().unwrap().stdout;
             let found: Vec<&str> = str::from_utf8(&answer).unwrap().lines().collect();
             is_same_set(&found, addresses)
@@ -281,7 +281,7 @@ struct Backend {
 impl Backend {
     fn start(name: &str, seed: &Host) -> Backend {
         let host = Host::running(name, Some(seed));
-        let address = free_tcp_address().to_string();
+        let address = free_server_address().to_string();
         let site = format!("server {{ listen {address}; return 200 {name}; }}");
         let server = Nginx::start("master_process off;", &site);
         let check = format!("curl -fsS http://{address}/");

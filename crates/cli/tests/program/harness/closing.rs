@@ -9,6 +9,8 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use super::until;
 
 /// Closes the reading end of a pipe, and waits until writes fail.
@@ -43,8 +45,18 @@ pub fn free_port() -> u16 {
     addr.port()
 }
 
-/// A TCP address that is free at the moment.
-pub fn free_tcp_address() -> SocketAddr {
+/// An address that stays free for both TCP and UDP, for another program to listen on. Like
+/// `free_address`, this keeps the port on 127.0.0.1, and on macOS, it is only free at the moment.
+pub fn free_server_address() -> SocketAddr {
+    static RESERVED: Mutex<Vec<(TcpListener, UdpSocket)>> = Mutex::new(Vec::new());
+    while TcpListener::bind("127.0.0.2:0").is_ok() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let addr = listener.local_addr().unwrap();
+        if let Ok(socket) = UdpSocket::bind(addr) {
+            RESERVED.lock().push((listener, socket));
+            return SocketAddr::from(([127, 0, 0, 2], addr.port()));
+        }
+    }
     let addr = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     until("the port is closed", || TcpStream::connect(addr).is_err());
     addr
