@@ -284,14 +284,14 @@ impl Session {
             Ok(Outcome::Reply(reply)) => self.reply_now(&id, ReplyLine::new(&id, Ok(reply))),
             Ok(Outcome::Partial(reply)) => self.reply_now(&id, ReplyLine::partial(&id, reply)),
             Ok(Outcome::Wait(wait)) => {
-                self.wait(&id, wait, bytes).or_else(|problem| self.refuse(&id, problem))
+                self.wait(&id, wait, bytes).or_else(|problem| self.reply_error(&id, problem))
             }
             Ok(Outcome::Started) => Ok(()),
-            Ok(Outcome::Unconfirmed(problem)) => self.refuse(&id, problem),
+            Ok(Outcome::Unconfirmed(problem)) => self.reply_error(&id, problem),
             Ok(Outcome::Stream(stream)) => {
                 let memory = match self.agent.quotas.held_bytes.take_if_large(self.client, bytes) {
                     Ok(memory) => memory,
-                    Err(problem) => return self.refuse(&id, problem),
+                    Err(problem) => return self.reply_error(&id, problem),
                 };
                 self.stop_following();
                 if !stream.replies_later {
@@ -308,7 +308,7 @@ impl Session {
                 if is_shared_write {
                     problem = problem.unwritten();
                 }
-                self.refuse(&id, problem)
+                self.reply_error(&id, problem)
             }
         }
     }
@@ -547,12 +547,12 @@ impl Session {
             Ok(_memory) => self.writer.write_json(&reply, ()),
             Err(problem) => {
                 drop(reply);
-                self.refuse(id, ReplyError { not_run: false, ..problem })
+                self.reply_error(id, ReplyError { not_run: false, ..problem })
             }
         }
     }
 
-    fn refuse(&self, id: &RawValue, problem: ReplyError) -> io::Result<()> {
+    fn reply_error(&self, id: &RawValue, problem: ReplyError) -> io::Result<()> {
         self.writer.write_json(&ReplyLine::new(id, Err(problem)), ())
     }
 

@@ -165,7 +165,8 @@ impl SettingArgs {
         let mut settings = Settings::default();
         settings.node.bind = place::default_bind();
         // Each client gets its own queues, and a service event can carry 64 KiB of patterns.
-        (settings.node.limits.events, settings.service.events) = (512, 64);
+        settings.node.limits.events = 512;
+        settings.service.events = 64;
         // Each call occupies a thread while a command or a client answers it.
         settings.service.workers = 256;
         settings

@@ -1,8 +1,8 @@
 //! The command line: every command and option, with its description and default.
 //!
-//! Defining all arguments would take most of a short command's time, so clap only defines those of
-//! the command that runs. A doc comment on a group of arguments would then replace the command's
-//! description, which is why the groups have ordinary comments.
+//! clap only defines arguments for the command that runs, because defining them all would take most
+//! of a short command's time. A doc comment on a group of arguments would then replace the
+//! command's description, which is why the groups have ordinary comments.
 
 mod parsers;
 mod common;
