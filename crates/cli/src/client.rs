@@ -19,7 +19,7 @@ use crate::failure::Failure;
 use crate::json_text::{self, Object};
 use crate::lines::{Line, Lines, has_hung_up};
 use crate::place;
-use crate::protocol::ReplyError;
+use crate::protocol::{ROUTES, ReplyError};
 
 /// How long to wait for a reply. An agent usually replies within milliseconds, but while it is
 /// joining, it holds a request for up to 10 s.
@@ -35,11 +35,38 @@ const MAX_REPLY_BYTES: usize = 256 << 20;
 /// The errors that may go away by themselves.
 const TEMPORARY: [&str; 3] = ["stopped", "overloaded", "map_full"];
 
-/// A connection to an agent.
+/// The requests that don't wait for the version check, because an old agent can do no harm with
+/// them.
+const READS: [&str; 12] = [
+    "find",
+    "get",
+    "keys",
+    "members",
+    "owners",
+    "route",
+    "services",
+    "shared_export",
+    "shared_get",
+    "shared_history",
+    "shared_list",
+    "stats",
+];
+
+pub const HEALTH: &str = "{\"do\":\"health\"}\n";
+
+/// A connection to an agent. Its first request also checks that the agent is recent enough.
 pub struct Client {
     path: PathBuf,
     stream: UnixStream,
     lines: Lines<UnixStream>,
+    check: Check,
+}
+
+enum Check {
+    Due,
+    Passed,
+    /// Every request gets this reply.
+    Failed(Object),
 }
 
 /// A field of a request, as JSON on one line.
@@ -72,9 +99,14 @@ impl Client {
             Failure::Failed(format!("cannot talk to the agent at {}: {error}", path.display()))
         };
         let lines = Lines::new(stream.try_clone().map_err(failed)?, MAX_REPLY_BYTES);
-        let mut client = Client { path, stream, lines };
+        let mut client = Client { path, stream, lines, check: Check::Due };
         client.set_timeout(Some(TIMEOUT))?;
         Ok(client)
+    }
+
+    /// Connects to an agent of any version, for the commands that an upgrade needs.
+    pub fn connect_unchecked(control: Option<&Path>) -> Result<Client, Failure> {
+        Ok(Client { check: Check::Passed, ..Client::connect(control)? })
     }
 
     /// Sends a request, and returns the reply's fields without the ID. An error reply becomes a
@@ -92,7 +124,15 @@ impl Client {
                 request.extend([",\"", field, "\":", json]);
             }
         }
-        self.exchange_text(&(request + "}\n"))
+        request.push_str("}\n");
+        match self.check {
+            Check::Due if name == "health" => self.check_version(""),
+            Check::Due if READS.contains(&name) => {
+                let health = self.check_version(&request)?;
+                if health.has("error") { Ok(health) } else { self.reply() }
+            }
+            _ => self.exchange_text(&request),
+        }
     }
 
     /// Like `exchange`, for a call or a message, which may take effect even without a reply. If
@@ -107,14 +147,19 @@ impl Client {
         self.set_timeout(Some(wait.saturating_add(REPLY_TIME)))?;
         let start = Instant::now();
         self.exchange(name, fields).or_else(|failure| {
+            let is_sent = matches!(self.check, Check::Passed);
             let code = if self.has_ended() {
-                "connection_lost"
+                if is_sent { "connection_lost" } else { "no_agent" }
             } else if start.elapsed() > wait {
                 overdue
             } else {
                 return Err(failure);
             };
             let problem = failure.text().unwrap_or_default();
+            if !is_sent {
+                let error = ReplyError::new(code, problem);
+                return Ok(error_reply(&ReplyError { not_run: true, ..error }));
+            }
             let text = format!("the request may have taken effect: {problem}");
             Ok(error_reply(&ReplyError::new(code, text)))
         })
@@ -122,7 +167,35 @@ impl Client {
 
     /// Like `exchange`, for a request that is already a line.
     pub fn exchange_text(&mut self, text: &str) -> Result<Object, Failure> {
+        if matches!(self.check, Check::Due) {
+            self.check_version("")?;
+        }
+        if let Check::Failed(refusal) = &self.check {
+            return Ok(refusal.clone());
+        }
         self.send(text)?;
+        self.reply()
+    }
+
+    /// Returns the agent's health, or an error reply if the agent is too old. `read` is sent along,
+    /// which saves a round trip.
+    fn check_version(&mut self, read: &str) -> Result<Object, Failure> {
+        self.send(&[HEALTH, read].concat())?;
+        let mut health = self.reply()?;
+        if health.items("features").filter_map(json_text::string).any(|it| it == ROUTES) {
+            self.check = Check::Passed;
+            return Ok(health);
+        }
+        if !health.has("error") {
+            let path = self.path.display();
+            let text = format!("the agent at {path} is too old for this CLI; upgrade the agent");
+            health = unsent_reply(&Failure::Refused(text));
+        }
+        self.check = Check::Failed(health.clone());
+        Ok(health)
+    }
+
+    fn reply(&mut self) -> Result<Object, Failure> {
         loop {
             let mut reply = self.line()?.ok_or_else(|| self.gone())?;
             // A later agent may send events that nobody has asked for.
@@ -281,14 +354,6 @@ pub fn refused(error: &Object) -> Failure {
     let message = error.text("message").unwrap_or_default();
     let is_temporary = TEMPORARY.iter().any(|code| error.get("code") == *code);
     if is_temporary { Failure::Failed(message) } else { Failure::Refused(message) }
-}
-
-/// Like [`refused`], for a request that an older agent doesn't know.
-pub fn refused_or_too_old(error: &Object) -> Failure {
-    if error.get("code") == "unknown_command" {
-        return Failure::failed("the agent is too old for this command; upgrade it");
-    }
-    refused(error)
 }
 
 /// Gives the outcome of a call the form of other output, because the agent passes it on as it is.

@@ -10,7 +10,7 @@ use super::shared_write::{signed, user_name};
 use super::write::{self, ROUTE_TIMEOUT};
 use super::{nothing, print};
 use crate::args::ClientArgs;
-use crate::client::{Client, Field, refused_or_too_old};
+use crate::client::{Client, Field, refused};
 use crate::failure::Failure;
 use crate::json_text::{self, Object};
 use crate::logging::note;
@@ -42,7 +42,7 @@ pub fn drain(
     ];
     let mut reply = write::run(&args.agent, ROUTE_TIMEOUT, |it| it.write("drain_member", fields));
     let Some(name) = reply.text("name") else {
-        return print(args, reply, refused_or_too_old, nothing);
+        return print(args, reply, refused, nothing);
     };
     let remains = Remains::find(&mut client, &name, &before).map_err(|failure| {
         let problem = failure.text().unwrap_or_default();
@@ -51,7 +51,7 @@ pub fn drain(
     reply.insert("sole_patterns", Field::of(&remains.sole_patterns).0);
     reply.insert("remaining_keys", Field::of(&remains.remaining_keys).0);
     reply.insert("sole_keys", Field::of(&remains.sole_keys).0);
-    print(args, reply, refused_or_too_old, |_| remains.lines(&name))?;
+    print(args, reply, refused, |_| remains.lines(&name))?;
     for key in &remains.sole_keys {
         note(&printable(&format!("no other host in service has the key `{key}`")));
     }
@@ -61,7 +61,7 @@ pub fn drain(
 pub fn undrain(member: &str, args: &ClientArgs) -> Result<(), Failure> {
     let fields = vec![("peer", member.into())];
     let reply = write::run(&args.agent, ROUTE_TIMEOUT, |it| it.write("undrain_member", fields));
-    print(args, reply, refused_or_too_old, |reply| {
+    print(args, reply, refused, |reply| {
         vec![printable(&format!("{} is not drained", reply.text("name").unwrap_or_default()))]
     })
 }

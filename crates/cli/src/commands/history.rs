@@ -3,7 +3,7 @@
 use super::scope::Scope;
 use super::{aligned, escaped, heading, print};
 use crate::args::ClientArgs;
-use crate::client::{Client, refused_or_too_old};
+use crate::client::{Client, refused};
 use crate::failure::Failure;
 use crate::json_text::Object;
 use crate::plain::{self, printable_json};
@@ -23,13 +23,13 @@ pub fn run(key: &str, args: &ClientArgs) -> Result<(), Failure> {
     if reply.json("changes") == Some("[]") {
         Scope::Shared.explain_empty_history(&mut client, key);
     }
-    print(args, reply, refused_or_too_old, lines)
+    print(args, reply, refused, lines)
 }
 
 pub fn lost(prefix: &str, args: &ClientArgs) -> Result<(), Failure> {
     let mut client = Client::connect(args.agent.control.as_deref())?;
     let reply = client.exchange("shared_lost", &[("prefix", prefix.into())])?;
-    print(args, reply, refused_or_too_old, lost_lines)
+    print(args, reply, refused, lost_lines)
 }
 
 fn lines(reply: &Object) -> Vec<String> {

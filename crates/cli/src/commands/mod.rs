@@ -161,7 +161,8 @@ fn nothing(_: &Object) -> Vec<String> {
 
 /// Prints the agent's health, and fails unless it is ready.
 fn health(args: &ClientArgs) -> Result<(), Failure> {
-    let reply = Client::connect(args.agent.control.as_deref())?.exchange("health", &[])?;
+    let mut client = Client::connect_unchecked(args.agent.control.as_deref())?;
+    let reply = client.exchange("health", &[])?;
     let health = reply.json("health").map(plain_text).unwrap_or_default();
     let is_unready = reply.get("ready") == false;
     let printed = print(args, reply, refused, |_| vec![health.clone()]);
@@ -293,7 +294,7 @@ fn table_text(json: &str) -> String {
 
 /// Makes the agent leave, and waits until it has exited and its address is free.
 fn leave(args: &ClientArgs) -> Result<(), Failure> {
-    let mut client = Client::connect(args.agent.control.as_deref())?;
+    let mut client = Client::connect_unchecked(args.agent.control.as_deref())?;
     // Leaving can take up to an hour, so first make sure that the agent responds at all.
     client.request("health", &[])?;
     client.remove_timeout()?;

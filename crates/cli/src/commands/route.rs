@@ -3,7 +3,7 @@
 use super::print;
 use super::services::{failure, message_fields};
 use crate::args::ClientArgs;
-use crate::client::{Client, refused_or_too_old};
+use crate::client::{Client, refused};
 use crate::failure::Failure;
 use crate::json_text::Object;
 use crate::plain::printable;
@@ -14,11 +14,7 @@ pub fn run(pattern: &str, data: Option<&str>, args: &ClientArgs) -> Result<(), F
     let (_, fields) = message_fields(pattern, data)?;
     let reply = Client::connect(args.agent.control.as_deref())?.exchange("route", &fields)?;
     let refusal = |error: &Object| {
-        if error.get("code") == "invalid_message" {
-            failure(error)
-        } else {
-            refused_or_too_old(error)
-        }
+        if error.get("code") == "invalid_message" { failure(error) } else { refused(error) }
     };
     print(args, reply, refusal, |reply| lines(reply).iter().map(|it| printable(it)).collect())
 }

@@ -9,11 +9,10 @@ use serde_json::{Map, Value};
 use super::write::{self, ROUTE_TIMEOUT};
 use super::{aligned, heading, json_of, nothing, print, service_stats};
 use crate::args::{ActArgs, CallArgs, ClientArgs};
-use crate::client::{Client, Field, error_reply, refused, unsent_reply};
+use crate::client::{Client, Field, refused, unsent_reply};
 use crate::failure::Failure;
 use crate::json_text::{self, Object};
 use crate::plain::{printable, printable_json};
-use crate::protocol::ReplyError;
 use crate::table::Cell;
 use grapevine_embed::whole_milliseconds;
 
@@ -82,12 +81,7 @@ pub fn retire(pattern: &str, args: &ClientArgs) -> Result<(), Failure> {
     let pattern =
         Pattern::from_typed(pattern).map_err(|error| Failure::Usage(error.to_string()))?;
     let fields = vec![("pattern", pattern.to_string().into())];
-    let mut reply = write::run(&args.agent, ROUTE_TIMEOUT, |it| it.write("retire", fields));
-    // An agent of fe75a81b reports an unknown pattern as a success.
-    if reply.get("known") == false {
-        let error = grapevine_cluster::Error::unknown_pattern(pattern.to_string(), Vec::new());
-        reply = error_reply(&ReplyError::from(error));
-    }
+    let reply = write::run(&args.agent, ROUTE_TIMEOUT, |it| it.write("retire", fields));
     print(args, reply, refused, nothing)
 }
 

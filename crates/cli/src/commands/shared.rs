@@ -218,14 +218,14 @@ fn export(prefix: &str, allow_stale: bool, agent: &ControlArgs) -> Result<(), Fa
             "backups leave out the keys under {ROUTES_PREFIX}; to see them, use `shared list`"
         )));
     }
-    let mut client = Client::connect(agent.control.as_deref())?;
+    let mut client = Client::connect_unchecked(agent.control.as_deref())?;
     let fields = [("prefix", prefix.into()), ("backup", (!allow_stale).into())];
     let reply = client.exchange("shared_export", &fields)?;
     if let Some(error) = reply.object("error") {
         return Err(refused(&error));
     }
     let mut entries: Vec<ExportedEntry> = field_of(reply, "entries")?;
-    // An agent of fe75a81b lists them like any other key.
+    // With --allow-stale, the request is the same as for `shared list`, which includes them.
     entries.retain(|entry| !is_route(&entry.key));
     if entries.is_empty() && !prefix.is_empty() {
         return Err(Failure::Failed(format!(

@@ -11,7 +11,7 @@ use super::link::Link;
 use super::scope::Scope;
 use super::{PART_BYTES, json_of, note, plain_text};
 use crate::args::ClientArgs;
-use crate::client::{Client, accepted};
+use crate::client::{Client, HEALTH, accepted};
 use crate::failure::Failure;
 use crate::json_text::Object;
 use crate::lines::wait_for_hang_up;
@@ -96,7 +96,7 @@ impl Pulse {
             (Pulse::Heard(_), None) => *self = Pulse::Awaited(now),
             (Pulse::Heard(_), Some(client)) if is_due => {
                 // If this fails, so does the next read.
-                let _ = client.send("{\"do\":\"health\"}\n");
+                let _ = client.send(HEALTH);
                 *self = Pulse::Awaited(now);
             }
             (Pulse::Awaited(_), _) if is_due => {

@@ -7,7 +7,7 @@ use serde_json::json;
 use super::shared::print_entries;
 use super::{note, nothing, print};
 use crate::args::{ClientArgs, DecisionArgs, WithheldArgs, WithheldCommand};
-use crate::client::{Client, error_reply, field_of, refused, refused_or_too_old};
+use crate::client::{Client, error_reply, field_of, refused};
 use crate::failure::Failure;
 use crate::protocol::ReplyError;
 use crate::protocol::shared::ExportedEntry;
@@ -57,7 +57,7 @@ fn decide(request: &str, outcome: &str, args: &DecisionArgs) -> Result<(), Failu
 fn withheld(client: &mut Client, args: &ClientArgs) -> Result<Vec<ExportedEntry>, Failure> {
     let reply = client.exchange("shared_withheld", &[])?;
     if reply.has("error") {
-        return print(args, reply, refused_or_too_old, nothing).map(|()| Vec::new());
+        return print(args, reply, refused, nothing).map(|()| Vec::new());
     }
     field_of(reply, "entries")
 }

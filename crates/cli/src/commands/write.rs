@@ -10,8 +10,8 @@ use grapevine_embed::{unix_milliseconds, whole_milliseconds};
 use crate::args::ControlArgs;
 use crate::client::{Client, Field, error_reply};
 use crate::failure::Failure;
-use crate::json_text::{self, Object};
-use crate::protocol::{ROUTES, ReplyError, SHARED_EDITS};
+use crate::json_text::Object;
+use crate::protocol::ReplyError;
 
 /// The timeout of a retirement or a drain, which only covers the join.
 pub const ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,7 +24,6 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(3_600);
 const MARGIN: Duration = Duration::from_millis(500);
 
 const HANGS: &str = "the agent is not responding; check whether its process is suspended or busy";
-const TOO_OLD: &str = "the agent is too old to give a write a deadline; upgrade the agent";
 const UNCERTAIN: &str = "the write may have been made, so check before you retry: ";
 
 /// A connection to an agent that is about to get a write.
@@ -63,9 +62,6 @@ pub fn run(
         if health.has("error") {
             return Ok(health);
         }
-        if !has_feature(&health, SHARED_EDITS) {
-            return Ok(new_error("bad_request", TOO_OLD));
-        }
         send(&mut Writer { client, health, timeout_at, fate: writer_fate })
     };
     let (sender, replies) = mpsc::channel();
@@ -97,11 +93,8 @@ impl Writer {
     pub fn write(&mut self, name: &str, mut fields: Vec<(&str, Field)>) -> Result<Object, Failure> {
         let left = self.time_left();
         fields.push(("timeout_ms", whole_milliseconds(left).into()));
-        // An agent of fe75a81b refuses a retirement that has a deadline.
-        if name != "retire" || has_feature(&self.health, ROUTES) {
-            let deadline = SystemTime::now() + left + MARGIN;
-            fields.push(("deadline_ms", unix_milliseconds(deadline).into()));
-        }
+        let deadline = SystemTime::now() + left + MARGIN;
+        fields.push(("deadline_ms", unix_milliseconds(deadline).into()));
         let mut give_up_at = Instant::now() + left + 2 * MARGIN;
         if !name.starts_with("shared_") {
             give_up_at += CONFIRMATION_TIME;
@@ -129,8 +122,4 @@ fn with_outcome(reply: Object, fate: &Fate) -> Object {
         _ => return reply,
     }
     error_reply(&error)
-}
-
-fn has_feature(health: &Object, feature: &str) -> bool {
-    health.items("features").filter_map(json_text::string).any(|it| it == feature)
 }

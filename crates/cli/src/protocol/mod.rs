@@ -27,14 +27,11 @@ use services::{SERVICE_EVENTS, ServiceLine};
 /// The states in which members are listed.
 pub const STATES: [&str; 4] = ["joining", "alive", "failed", "left"];
 
-/// The feature of an agent that has conditions, notes, deadlines and a history for shared keys, and
-/// imports values in pieces.
-pub const SHARED_EDITS: &str = "shared_edits";
-/// The feature of an agent that supports fallbacks, and whose `retire` takes a deadline.
+/// The feature that our clients require of an agent.
 pub const ROUTES: &str = "routes";
 
 /// What `health` lists for clients, because an agent refuses a request with a field that it lacks.
-pub const FEATURES: &[&str] = &[SHARED_EDITS, ROUTES];
+pub const FEATURES: &[&str] = &["shared_edits", ROUTES];
 
 /// A drained agent withdraws the announced keys under this prefix.
 pub const SERVICE_PREFIX: &str = "service/";

@@ -13,8 +13,7 @@ use crate::harness::agent::free_address;
 use crate::harness::conversation::refusal;
 use crate::harness::{Agent, Ended, Process, all_alive, has, program, run, until};
 
-const OLD_HEALTH: &str = r#"{"ok":true,"health":"ready"}"#;
-const NEW_HEALTH: &str = r#"{"ok":true,"health":"ready","features":["shared_edits"]}"#;
+const HEALTH: &str = r#"{"ok":true,"health":"ready","features":["routes"]}"#;
 
 #[test]
 fn every_error_before_a_write_says_that_it_was_not_made() {
@@ -151,18 +150,11 @@ fn commands_give_up_on_a_frozen_agent_and_write_nothing() {
 
 #[test]
 fn write_without_a_reply_may_have_been_made_but_has_a_deadline() {
-    let (ended, requests) = beside_mock(&[NEW_HEALTH], &["--timeout", "2s", "--json"]);
+    let (ended, requests) = beside_mock(&[HEALTH], &["--timeout", "2s", "--json"]);
     let reply = reply_of(&ended);
     assert!(refusal("timed_out", &reply).contains("may have been made"));
     assert_eq!(reply["error"].get("not_run"), None);
     assert!(requests[1]["deadline_ms"].as_u64().unwrap() < unix_milliseconds(SystemTime::now()));
-}
-
-#[test]
-fn agent_that_would_ignore_the_deadline_gets_no_write() {
-    let (ended, requests) = beside_mock(&[OLD_HEALTH], &["--json"]);
-    assert_unwritten("bad_request", &reply_of(&ended));
-    assert!(ended.err.contains("upgrade") && requests.len() == 1, "{ended:?}");
 }
 
 #[test]

@@ -29,6 +29,7 @@ mod joining;
 mod keys;
 mod later_versions;
 mod many_agents;
+mod old_agents;
 mod operations;
 mod outputs;
 mod refusals;

@@ -1,8 +1,6 @@
 //! Patterns that outlive their providers, fallbacks, and operators who retire patterns.
 
-use std::io::{BufRead, BufReader, Write};
-use std::os::unix::net::UnixListener;
-use std::{fs, thread};
+use std::fs;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -10,7 +8,7 @@ use tempfile::TempDir;
 use super::{calling, failure, knows, result, send, serve, serving};
 use crate::harness::agent::free_address;
 use crate::harness::conversation::refusal;
-use crate::harness::{Agent, all_alive, run, until};
+use crate::harness::{Agent, all_alive, until};
 
 const PURGE: &str = "cmd:purge=echo '[\"general\"]'";
 const DRY: &str = "cmd:purge,dry:true";
@@ -98,8 +96,8 @@ fn key_called_fallback_is_still_published() {
 fn backups_leave_records_out() {
     let host = with_absent_pattern();
     host.run(&["shared", "set", "grapevine/mine", "1"]).done();
-    for prefix in ["", "grapevine/"] {
-        let backup = host.run(&["shared", "export", prefix]).done();
+    for argument in ["", "grapevine/", "--allow-stale"] {
+        let backup = host.run(&["shared", "export", argument]).done();
         assert!(backup.contains("grapevine/mine") && !backup.contains(ROUTES), "{backup}");
     }
     let error = host.run(&["shared", "export", ROUTES, "--allow-stale"]).failed();
@@ -180,28 +178,6 @@ fn retire_fails_without_a_confirmation() {
         refusal("not_replicated", &serde_json::from_slice(&ended.out).unwrap());
         true
     });
-}
-
-#[test]
-fn pattern_that_an_older_agent_does_not_know_is_an_error() {
-    let folder = TempDir::new().unwrap();
-    let control = folder.path().join("older");
-    let listener = UnixListener::bind(&control).unwrap();
-    let older = thread::spawn(move || {
-        let (mut client, _) = listener.accept().unwrap();
-        let mut last_request = Value::Null;
-        for line in BufReader::new(client.try_clone().unwrap()).lines() {
-            last_request = line.unwrap().parse().unwrap();
-            writeln!(client, r#"{{"ok":true,"known":false,"features":["shared_edits"]}}"#).unwrap();
-        }
-        last_request
-    });
-    let ended = run(&["retire", DRY, "--json", "--control", control.to_str().unwrap()]);
-    assert_eq!(ended.status, Some(1));
-    refusal("unknown_pattern", &serde_json::from_slice(&ended.out).unwrap());
-    let request = older.join().unwrap();
-    assert_eq!(request["pattern"], DRY);
-    assert_eq!(request.get("deadline_ms"), None);
 }
 
 /// Starts an agent that serves `cmd:purge`, and has recorded [`DRY`] before its worker went.
