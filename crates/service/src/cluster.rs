@@ -88,13 +88,11 @@ fn describe(runtime: &Runtime, pattern: &Pattern) -> (Status, Own) {
 
 fn write(runtime: &Runtime, listing: &Listing) -> Result<(), Error> {
     let Some(addr) = runtime.advertised() else { return Ok(()) };
-    // An empty list stays, because earlier releases would take its deletion for a stop.
-    if listing.len() == 0 && runtime.node.entry(runtime.node.addr(), KEY).is_none() {
-        return Ok(());
+    match runtime.extension.lock().as_ref() {
+        Some(key) if listing.len() == 0 => key.delete().map(drop),
+        Some(key) => key.set_with_ttl(listing.encode(&addr.to_string())?, None),
+        None => Ok(()),
     }
-    let instance = runtime.instance.split('/').next().unwrap_or_default();
-    let value = listing.encode(&addr.to_string(), instance)?;
-    runtime.extension.lock().as_ref().map_or(Ok(()), |key| key.set_with_ttl(value, None))
 }
 
 /// Reserves the node for a service that other nodes can call. A node can have only one.

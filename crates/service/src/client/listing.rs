@@ -40,14 +40,12 @@ impl Listing {
     }
 
     /// Encodes an [`Advertisement`](super::advertisement::Advertisement).
-    pub(crate) fn encode(&self, addr: &str, instance: &str) -> Result<Value, Error> {
+    pub(crate) fn encode(&self, addr: &str) -> Result<Value, Error> {
         let optional = |items: &[Item]| (!items.is_empty()).then(|| encode_list(items));
-        let text = |text: &str| Value::encode(text).map(|it| it.as_msgpack().to_vec());
         let fields = [
-            ("addr", Some(text(addr))),
+            ("addr", Some(Value::encode(addr).map(|it| it.as_msgpack().to_vec()))),
             ("patterns", Some(encode_list(&self.served.0))),
             ("vacant", optional(&self.vacant.0)),
-            ("instance", Some(text(instance))),
             ("fallbacks", optional(&self.fallbacks.0)),
         ];
         let count = fields.iter().filter(|(_, value)| value.is_some()).count();
