@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use grapevine_service::json;
 use rustix::process::{Signal, getgid};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -27,6 +28,11 @@ const INTERFACE: &str = include_str!("recorded/fe75a81b/interface.toml");
 /// The values that a host removed after a long absence, and the reply to `shared_list` for them.
 const REMOVED: &[u8] = include_bytes!("recorded/fe75a81b/shared-keys.removed");
 const REMOVED_LIST: &str = include_str!("recorded/fe75a81b/shared-keys.removed.json");
+/// Pairs of lines: a request, and its reply from an agent that had opened `896a5bd9/data`.
+const REPLIES: &str = include_str!("recorded/896a5bd9/data.jsonl");
+/// A backup of that directory's cluster. Most of its values have serde_json's reserved key.
+const RESERVED_KEY_BACKUP: &str = include_str!("recorded/896a5bd9/backup.json");
+const FALLBACK: &str = include_str!("recorded/896a5bd9/agent.toml");
 const KEYS: &str = include_str!("recorded/526234cc/keys");
 const WRITES: &str = include_str!("recorded/0.1.0.writes");
 
@@ -93,6 +99,62 @@ fn assert_restores_every_key(recorded: &str, recorded_ms: &str) {
             expected.insert("lease", ("AQ==", hours_left));
         }
         assert_eq!(restored, expected);
+    }
+}
+
+#[test]
+fn backup_restores_the_bytes_of_values_with_the_reserved_key() {
+    let (_, exported) = recorded_replies().find(|(it, _)| it["do"] == "shared_export").unwrap();
+    let key_and_bytes = |reply: &Value| -> Vec<Value> {
+        let entries = reply["entries"].as_array().unwrap().iter();
+        entries.map(|entry| json!([entry["key"], entry["msgpack"]])).collect()
+    };
+    // The second round imports this version's backup of the same values.
+    let mut backup = RESERVED_KEY_BACKUP.to_owned();
+    for _ in 0..2 {
+        let agent = Agent::start(&[]);
+        let file = write_private(agent.folder.path(), "backup.json", &backup);
+        agent.run(&["shared", "import", &file]).done();
+        let restored = agent.connect().done(json!({"do": "shared_export"}));
+        assert_eq!(key_and_bytes(&restored), key_and_bytes(&exported));
+        backup = agent.run(&["shared", "export"]).done();
+    }
+}
+
+/// The host had saved `shared-keys.withheld`, but not yet the snapshot that follows it, which would
+/// have over 2 MB of tombstones.
+#[test]
+#[ignore = "slow"]
+fn data_directory_keeps_its_values_routes_and_withheld_keys() {
+    let recorded =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/program/recorded/896a5bd9/data");
+    let directory = TempDir::new().unwrap();
+    for file in fs::read_dir(recorded).unwrap().map(Result::unwrap) {
+        let copy = directory.path().join(file.file_name());
+        fs::copy(file.path(), &copy).unwrap();
+        fs::set_permissions(copy, fs::Permissions::from_mode(0o600)).unwrap();
+    }
+    let bind = free_address();
+    let path = directory.path().to_str().unwrap();
+    // The second run reads what this version has saved.
+    for _ in 0..2 {
+        let options = ["--cluster", "shop", "--data-dir", path, "--bind", &bind, "--seed", &bind];
+        let agent = Agent::start(&options);
+        let mut talk = agent.connect();
+        for (request, expected) in recorded_replies() {
+            talk.send(format!("{request}\n"));
+            let reply = json::parse(talk.raw_line()).unwrap();
+            let Some(recorded) = expected["entries"].as_array() else {
+                assert!(has(&reply, &expected), "{reply} is not {expected}");
+                continue;
+            };
+            let entries = reply["entries"].as_array().unwrap_or_else(|| panic!("{reply}"));
+            assert_eq!(entries.len(), recorded.len(), "{reply}");
+            for (entry, expected) in entries.iter().zip(recorded) {
+                assert!(has(entry, expected), "{entry} is not {expected}");
+            }
+        }
+        assert_eq!(agent.terminate().status, Some(0));
     }
 }
 
@@ -220,6 +282,19 @@ fn configuration_keeps_its_interface() {
 }
 
 #[test]
+fn configuration_keeps_its_fallback() {
+    let folder = TempDir::new().unwrap();
+    write_private(folder.path(), "agent.toml", FALLBACK);
+    let process = start_configured(folder.path(), &["--control", "control"]);
+    process.next_line();
+    let mut talk = Conversation::over_socket(&folder.path().join("control"));
+    let expected = json!({"patterns": ["role:mail", "role:shop"], "fallbacks": ["role:shop"]});
+    until("only the named action is a fallback", || {
+        has(&talk.done(json!({"do": "services"}))["services"][0], &expected)
+    });
+}
+
+#[test]
 fn record_of_writes_decides_about_every_key() {
     // The header's `since`. The writes have the stamps that follow it.
     const SINCE: u64 = 1_798_493_825_201_535;
@@ -252,6 +327,11 @@ fn record_of_writes_decides_about_every_key() {
         assert_eq!(failed["key"], "before");
         assert_eq!(failed["error"]["code"], "unknown_write");
     }
+}
+
+fn recorded_replies() -> impl Iterator<Item = (Value, Value)> {
+    let mut lines = REPLIES.lines().map(|line| json::parse(line).unwrap());
+    std::iter::from_fn(move || lines.next().zip(lines.next()))
 }
 
 /// Starts an agent without seeds on a data directory of the recorded cluster.

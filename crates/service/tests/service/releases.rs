@@ -1,23 +1,24 @@
-//! This version calls the members of earlier releases, and answers their calls.
+//! This version calls the members of the previous release, and answers their calls.
 //!
 //! The recorded lines went between a caller that ran `make_calls` and a provider that ran
-//! `add_actions`. Never change a file in a release's directory under `recorded/`.
+//! `add_actions`. `record_this_version` wrote them, and they must never be edited.
 
+use std::fs;
 use std::mem::discriminant;
+use std::path::Path;
 use std::sync::mpsc::{self, Receiver};
+use std::time::Duration;
 
 use grapevine_cluster::{Builder, Node};
 use grapevine_service::{Context, Failure, Service};
 use serde_json::{Value, json};
 
 use crate::common::secs;
-use crate::harness::{Client, Fake, LONG, finds, patient, until, with_others, without_keys};
+use crate::harness::{Client, Fake, LONG, Relay, finds, patient, until, with_others, without_keys};
 
-const ADVERTISEMENT: &[u8] = include_bytes!("../recorded/526234cc/advertisement.msgpack");
-/// This one has a pattern in each optional list: `vacant`, `withdrawing`, `absent` and `retiring`.
-const WITH_ABSENCES: &[u8] = include_bytes!("../recorded/fe75a81b/advertisement.msgpack");
-const REQUESTS: &str = include_str!("../recorded/526234cc/requests.jsonl");
-const RESPONSES: &str = include_str!("../recorded/526234cc/responses.jsonl");
+const ADVERTISEMENT: &[u8] = include_bytes!("../recorded/896a5bd9/advertisement.msgpack");
+const REQUESTS: &str = include_str!("../recorded/896a5bd9/requests.jsonl");
+const RESPONSES: &str = include_str!("../recorded/896a5bd9/responses.jsonl");
 
 #[test]
 fn provider_answers_the_recorded_requests() {
@@ -47,10 +48,11 @@ fn caller_understands_the_recorded_advertisement_and_responses() {
         }
         line.send(&response)
     });
-    let (node, caller) = provider_and_caller(ADVERTISEMENT, &fake.addr());
+    let (node, caller) = provider_and_caller(&fake.addr());
     let [service] = &caller.services()[..] else { panic!("{:?}", caller.services()) };
     let patterns: Vec<String> = service.patterns.iter().map(ToString::to_string).collect();
     assert_eq!(patterns, ["cmd:echo", "cmd:fail", "cmd:vacant", "id:42,name:a*,on:true"]);
+    assert_eq!(service.fallbacks, service.patterns[3..]);
     assert_eq!(service.addr, fake.addr());
 
     make_calls(&caller);
@@ -64,20 +66,38 @@ fn caller_understands_the_recorded_advertisement_and_responses() {
 }
 
 #[test]
-fn caller_reads_the_patterns_of_an_advertisement_with_absences() {
+#[ignore = "run it once for each release"]
+fn record_this_version() {
     let _others = with_others();
-    let fake = Fake::start(|_| panic!("nobody makes a call"));
-    let (_provider, caller) = provider_and_caller(WITH_ABSENCES, &fake.addr());
-    let [service] = &caller.services()[..] else { panic!("{:?}", caller.services()) };
-    let patterns: Vec<String> = service.patterns.iter().map(ToString::to_string).collect();
-    assert_eq!(patterns, ["cmd:echo", "cmd:retiring", "cmd:vacant", "id:42,name:a*,on:true"]);
-    assert_eq!(service.addr, fake.addr());
+    let relay = Relay::start();
+    let builder = Service::builder().listen("127.0.0.1:0").advertise(relay.addr());
+    let provider = builder.gossip(provider()).start().unwrap();
+    relay.lead_to(provider.local_addr().unwrap());
+    let _handled = add_actions(&provider);
+    provider.add_fallback("id:42,name:a*,on:true", |message: Value| Ok(message)).unwrap();
+    let worker = provider.inbox(1);
+    worker.add("cmd:vacant", None).unwrap();
+    worker.withdraw(None, Duration::MAX);
+    let caller = patient().gossip(without_keys().seed(provider.node().addr())).start().unwrap();
+    until("the caller has seen every pattern", || {
+        caller.services().iter().any(|service| service.patterns.len() == 4)
+    });
+    make_calls(&caller);
+
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/recorded");
+    let release = recorded.join(env!("CARGO_PKG_VERSION"));
+    fs::create_dir(&release).expect("a recording must never be replaced");
+    let [[requests, responses]] = &relay.recorded()[..] else { panic!("not one connection") };
+    fs::write(release.join("requests.jsonl"), requests).unwrap();
+    fs::write(release.join("responses.jsonl"), responses).unwrap();
+    let advertisement = caller.node().value(provider.node().addr(), "grapevine/service").unwrap();
+    fs::write(release.join("advertisement.msgpack"), advertisement.as_msgpack()).unwrap();
 }
 
-/// Starts a node that publishes a recorded advertisement, and a caller that has read it.
-fn provider_and_caller(advertisement: &[u8], addr: &str) -> (Node, Service) {
+/// Starts a node that publishes the recorded advertisement, and a caller that has read it.
+fn provider_and_caller(addr: &str) -> (Node, Service) {
     let node = provider().start().unwrap();
-    node.extension("service").unwrap().set(advertisement_at(advertisement, addr)).unwrap();
+    node.extension("service").unwrap().set(advertisement_at(addr)).unwrap();
     let caller = patient().gossip(without_keys().seed(node.addr())).start().unwrap();
     finds(&caller, "cmd:echo");
     (node, caller)
@@ -131,13 +151,14 @@ fn make_calls(caller: &Service) {
 }
 
 fn parse(lines: &str) -> Vec<Value> {
-    lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    let filled = lines.lines().filter(|line| !line.is_empty());
+    filled.map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// A recorded advertisement, with another address in place of its first value.
-fn advertisement_at(advertisement: &[u8], addr: &str) -> grapevine_cluster::Value {
+/// The recorded advertisement, with another address in place of its first value.
+fn advertisement_at(addr: &str) -> grapevine_cluster::Value {
     const SHORT_STRING: u8 = 0xa0;
-    let (head, rest) = advertisement.split_at(b"\x83\xa4addr".len());
+    let (head, rest) = ADVERTISEMENT.split_at(b"\x85\xa4addr".len());
     let tail = &rest[1 + usize::from(rest[0] - SHORT_STRING)..];
     let marker = [SHORT_STRING + addr.len() as u8];
     grapevine_cluster::Value::from_msgpack([head, &marker, addr.as_bytes(), tail].concat())

@@ -1,20 +1,23 @@
-//! This version understands the datagrams and the data directories of the previous release.
+//! This version understands the datagrams of the previous release, and the oldest data directory.
 //!
-//! `recorded/` has a file for each release that it supports. Never change one. To record a new
-//! release: `cargo test --test protocol -- --ignored record_this_version`.
+//! Never edit a file in `recorded/`. To record a new release:
+//! `cargo test --test protocol -- --ignored record_this_version`.
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use grapevine_cluster::internals::{Header, Message, Seal};
 use grapevine_cluster::keyring::{Keyring, SecretKey};
-use grapevine_cluster::{Config, Event, PeerAddr, SetOptions, Value};
+use grapevine_cluster::{Config, Event, PeerAddr, Value};
 use grapevine_testkit::nodes::{addr, at};
 use grapevine_testkit::{Net, checked_sim, ms, secs, with};
 
 use super::vectors::vectors;
+
+const DATAGRAMS: &str = include_str!("recorded/896a5bd9-datagrams.txt");
+/// The files of a node whose latest changes were appended to its snapshot.
+const OLDEST_DIRECTORY: &str = include_str!("recorded/0.1.0.txt");
 
 pub fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/protocol/wire/recorded")
@@ -29,29 +32,26 @@ pub fn large() -> Vec<u32> {
     (0..900).collect()
 }
 
-/// For each release, the second word and the bytes of the lines that start with `kind`.
-fn recorded(kind: &str) -> Vec<Vec<(String, Vec<u8>)>> {
+/// Returns the second word and the bytes of a recording's lines that start with `kind`.
+fn recorded(text: &str, kind: &str) -> Vec<(String, Vec<u8>)> {
     let parse = |line: &str| {
         let (word, hex) = line.strip_prefix(kind)?.trim().split_once(' ')?;
         let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
         Some((word.to_owned(), (0..hex.len()).step_by(2).map(byte).collect()))
     };
-    let paths = fs::read_dir(folder()).unwrap().map(|file| file.unwrap().path());
-    let files = paths.filter(|path| path.is_file()).map(fs::read_to_string);
-    let releases: Vec<Vec<_>> =
-        files.map(|text| text.unwrap().lines().filter_map(parse).collect()).collect();
-    assert!(!releases.is_empty() && !releases.iter().any(Vec::is_empty));
-    releases
+    let lines: Vec<_> = text.lines().filter_map(parse).collect();
+    assert!(!lines.is_empty());
+    lines
 }
 
 #[test]
 fn every_kind_of_message_keeps_its_meaning() {
     let vectors = vectors();
-    for (name, datagram) in recorded("plain").concat() {
+    for (name, datagram) in recorded(DATAGRAMS, "plain") {
         let expected = Message::decode(&vectors[&*name]).unwrap();
         assert_eq!(Message::decode(&datagram), Ok(expected), "{name}");
     }
-    for (name, datagram) in recorded("encrypted").concat() {
+    for (name, datagram) in recorded(DATAGRAMS, "encrypted") {
         let mut buffer = Vec::new();
         let opened = Message::open(&datagram, &seal(), &mut buffer).unwrap();
         assert_eq!(opened.message, Message::decode(&vectors[&*name]).unwrap().1, "{name}");
@@ -60,91 +60,59 @@ fn every_kind_of_message_keeps_its_meaning() {
 
 #[test]
 fn newcomer_follows_the_life_of_a_released_member() {
-    for datagrams in recorded("life") {
-        let old: PeerAddr = datagrams[0].0.parse().unwrap();
-        let mut net = Net::new(2);
-        let new = net.start_at("10.9.9.9:9000".parse().unwrap(), seeded(old), 0);
-        for (_, datagram) in &datagrams {
-            // The tokens and request IDs come from a different run.
-            let ((header, message), mut open) = (Message::decode(datagram).unwrap(), Vec::new());
-            message.encode(&Header { receiver: 0, echo: None, ..header }, &mut open);
-            net.inject(new, old.socket_addr(), &open);
-            net.tap();
-            // A request may have to wait until an earlier one has timed out.
-            net.run_for(if let Message::Delta(_) = message { ms(250) } else { ms(1) });
-            for (_, _, sent) in net.tapped() {
-                net.note_request(new, &sent);
-            }
+    let datagrams = recorded(DATAGRAMS, "life");
+    let old: PeerAddr = datagrams[0].0.parse().unwrap();
+    let mut net = Net::new(2);
+    let new = net.start_at("10.9.9.9:9000".parse().unwrap(), seeded(old), 0);
+    for (_, datagram) in &datagrams {
+        // The tokens and request IDs come from a different run.
+        let ((header, message), mut open) = (Message::decode(datagram).unwrap(), Vec::new());
+        message.encode(&Header { receiver: 0, echo: None, ..header }, &mut open);
+        net.inject(new, old.socket_addr(), &open);
+        net.tap();
+        // A request may have to wait until an earlier one has timed out.
+        net.run_for(if let Message::Delta(_) = message { ms(250) } else { ms(1) });
+        for (_, _, sent) in net.tapped() {
+            net.note_request(new, &sent);
         }
-        let seen = net.take_events(new).into_iter().filter_map(|event| match event {
-            Event::Update { key, value, .. } if &*key == "large" => {
-                Some(format!("large {}", value.decode::<Vec<u32>>().unwrap() == large()))
-            }
-            Event::Update { key, value, ttl, .. } => {
-                Some(format!("{key} {value} {}", ttl.is_some()))
-            }
-            Event::Delete { key, .. } => Some(format!("{key} deleted")),
-            Event::PeerAlive { name, .. } => Some(format!("{name} alive")),
-            Event::PeerLeft { name, .. } => Some(format!("{name} left")),
-            _ => None,
-        });
-        let seen: Vec<_> = seen.filter(|it| !it.starts_with("grapevine/")).collect();
-        let expected = [
-            "port 80 false",
-            "large true",
-            "old alive",
-            "load 0.5 true",
-            "port deleted",
-            "old left",
-        ];
-        assert_eq!(seen, expected);
     }
+    let seen = net.take_events(new).into_iter().filter_map(|event| match event {
+        Event::Update { key, value, .. } if &*key == "large" => {
+            Some(format!("large {}", value.decode::<Vec<u32>>().unwrap() == large()))
+        }
+        Event::Update { key, value, ttl, .. } => Some(format!("{key} {value} {}", ttl.is_some())),
+        Event::Delete { key, .. } => Some(format!("{key} deleted")),
+        Event::PeerAlive { name, .. } => Some(format!("{name} alive")),
+        Event::PeerLeft { name, .. } => Some(format!("{name} left")),
+        _ => None,
+    });
+    let seen: Vec<_> = seen.filter(|it| !it.starts_with("grapevine/")).collect();
+    let expected =
+        ["port 80 false", "large true", "old alive", "load 0.5 true", "port deleted", "old left"];
+    assert_eq!(seen, expected);
 }
 
 #[test]
 fn node_starts_from_a_released_data_directory() {
-    for files in recorded("file") {
-        let sim = checked_sim(1);
-        for (name, content) in files {
-            sim.engine().files("data").insert(name.leak(), content);
-        }
-        sim.run_for(secs(600));
-        let peer = sim.start(at(1).seed(addr(9))).unwrap();
-        let node = sim.start(at(0).seed(addr(9)).data_dir("data")).unwrap();
-        let shared = node.shared();
-        node.wait_joined(secs(60)).unwrap();
-        assert!(peer.member(node.addr()).is_some(), "it remembers its peer");
-
-        let keys: Vec<_> = shared.list("").iter().map(|entry| entry.key.to_string()).collect();
-        assert_eq!(keys, ["changed", "large", "lease"]);
-        assert_eq!(shared.value("changed").unwrap().as_str(), Some("new"));
-        assert_eq!(shared.value("large").unwrap().decode::<Vec<u32>>().unwrap(), large());
-        assert_eq!(shared.value("lease").unwrap().decode::<u8>().unwrap(), 1);
-        let ttl = shared.entry("lease").unwrap().ttl.unwrap();
-        assert!(ttl.abs_diff(secs(3_000)) < secs(30), "{ttl:?}");
-    }
-}
-
-/// Returns the files of a node whose latest changes were appended to its snapshot.
-fn data_directory() -> BTreeMap<&'static str, Vec<u8>> {
+    let files = recorded(OLDEST_DIRECTORY, "file");
     let sim = checked_sim(1);
-    let _peer = sim.start(at(1)).unwrap();
-    let node = sim.start(at(0).seed(addr(1)).data_dir("data")).unwrap();
+    for (name, content) in files {
+        sim.engine().files("data").insert(name.leak(), content);
+    }
+    sim.run_for(secs(600));
+    let peer = sim.start(at(1).seed(addr(9))).unwrap();
+    let node = sim.start(at(0).seed(addr(9)).data_dir("data")).unwrap();
     let shared = node.shared();
     node.wait_joined(secs(60)).unwrap();
-    shared.set("large", &large()).unwrap();
-    shared.set("changed", "old").unwrap();
-    shared.set("deleted", "old").unwrap();
-    shared.set_with("lease", 1, SetOptions::new().ttl(secs(3_600))).unwrap();
-    shared.set_with("expired", 1, SetOptions::new().ttl(secs(60))).unwrap();
-    sim.run_for(secs(5));
-    shared.set("changed", "new").unwrap();
-    sim.run_for(secs(2));
-    shared.delete("deleted").unwrap();
-    sim.run_for(secs(5));
-    let files = sim.engine().files("data").clone();
-    assert!(files.keys().eq(&["peers", "shared-keys"]));
-    files
+    assert!(peer.member(node.addr()).is_some(), "it remembers its peer");
+
+    let keys: Vec<_> = shared.list("").iter().map(|entry| entry.key.to_string()).collect();
+    assert_eq!(keys, ["changed", "large", "lease"]);
+    assert_eq!(shared.value("changed").unwrap().as_str(), Some("new"));
+    assert_eq!(shared.value("large").unwrap().decode::<Vec<u32>>().unwrap(), large());
+    assert_eq!(shared.value("lease").unwrap().decode::<u8>().unwrap(), 1);
+    let ttl = shared.entry("lease").unwrap().ttl.unwrap();
+    assert!(ttl.abs_diff(secs(3_000)) < secs(30), "{ttl:?}");
 }
 
 fn seeded(seed: PeerAddr) -> Config {
@@ -185,10 +153,7 @@ fn record_this_version() {
     for (_, _, datagram) in net.tapped().iter().filter(|(from, ..)| *from == old) {
         add("life", &old.to_string(), datagram);
     }
-    for (name, content) in data_directory() {
-        add("file", name, &content);
-    }
-    let path = folder().join(concat!(env!("CARGO_PKG_VERSION"), ".txt"));
+    let path = folder().join(concat!(env!("CARGO_PKG_VERSION"), "-datagrams.txt"));
     assert!(!path.exists(), "a recording must never be replaced");
     fs::write(path, text).unwrap();
 }
