@@ -13,9 +13,6 @@ const { Deadline } = require('./waiting')
 
 // The agent takes 16,384 patterns, and most of that room is for actions.
 const MAX_PRIORS = 4096
-const OLD_AGENT =
-  'the agent is too old for fallbacks, and a local action may stand in for an absent one that it ' +
-  'has forgotten; upgrade the agent'
 
 class Offers {
   #seneca
@@ -24,7 +21,6 @@ class Offers {
   /** @type {Agent | undefined} */
   #agent
   #isConnected = false
-  #isAgentOld = false
   /**
    * The patterns that were sent to the current agent with `serve`, by name.
    * @type {Map<string, { fields: object, fallback: boolean }>}
@@ -71,7 +67,7 @@ class Offers {
     const isFallback = action.raw.fallback$ === true || this.#actions.get(name)?.isFallback === true
     this.#actions.set(name, { pattern, isFallback })
     this.#unreported.add(name)
-    if (isFallback && !this.#isAgentOld) this.#routes.localFallbacks.add(name)
+    if (isFallback) this.#routes.localFallbacks.add(name)
   }
 
   /**
@@ -92,7 +88,6 @@ class Offers {
   async connect(agent) {
     this.#agent = agent
     this.#isConnected = false
-    this.#isAgentOld = false
     this.#offered.clear()
     this.#routes.localFallbacks.clear()
     for (const [name, { isFallback }] of this.#actions) {
@@ -151,17 +146,13 @@ class Offers {
    */
   async #report(kind, patterns) {
     const agent = this.#agent
-    if (!agent || this.#isAgentOld) return
+    if (!agent) return
     try {
       const { fallbacks } = await agent.request('private', { [kind]: patterns })
       for (const text of fallbacks) this.#routes.localFallbacks.add(this.#parse(text).name)
     } catch (/** @type {any} */ error) {
-      if (agent.problem || error.code === 'stopped' || this.#isAgentOld) return
-      if (error.code === 'unknown_command') {
-        this.#isAgentOld = true
-        this.#routes.localFallbacks.clear()
-        this.#seneca.log.warn(OLD_AGENT)
-      } else if (error.code === 'bad_request' && patterns.length > 1) {
+      if (agent.problem || error.code === 'stopped') return
+      if (error.code === 'bad_request' && patterns.length > 1) {
         // One pattern that is too long for the agent must not cost the others their protection.
         await Promise.all(patterns.map((pattern) => this.#report(kind, [pattern])))
       } else {

@@ -7,7 +7,6 @@ const {
   checkString,
   copyOf,
   milliseconds,
-  refused,
   signalOf,
   unless,
 } = require('./errors')
@@ -113,11 +112,6 @@ function termsOf(options) {
   return { if_version: ifVersion, if_absent: ifAbsent || undefined, note }
 }
 
-/** Checks the reply to `retire`, because an older agent reports an unknown pattern as a success. */
-function checkRetired({ known }, pattern) {
-  if (!known) throw refused('unknown_pattern', `the agent has never seen the pattern ${pattern}`)
-}
-
 /** The error of a write, with a message that says whether the write was made. */
 function withOutcome(error) {
   if (!(error instanceof GrapevineError)) return error
@@ -129,4 +123,4 @@ function withOutcome(error) {
   return Object.assign(copyOf(error), { message: `${outcome}: ${error.message}` })
 }
 
-module.exports = { SharedKeys, Topic, checkRetired, entryIn, withOutcome }
+module.exports = { SharedKeys, Topic, entryIn, withOutcome }

@@ -6,7 +6,6 @@ const { once } = require('node:events')
 const { join } = require('node:path')
 const { test } = require('node:test')
 const Gossip = require('../../bindings/node')
-const { Agent } = require('../../bindings/node/agent')
 const { Departed } = require('../../bindings/node/seneca-departed')
 const { Pattern } = require('../../bindings/node/seneca-patterns')
 const { act, add, close, fails, folder, gateway, ready, seneca, startAgent, until } = require('./support')
@@ -240,19 +239,4 @@ test("Seneca's own actions and declared clients cause no records", async (t) => 
   const app = (await attach(seneca())).client({ type: 'grapevine', pin: SHOP })
   for (const pattern of [PAY, 'cmd:listen,kind:radio', 'cmd:stats,kind:radio']) await visit(app, pattern)
   assert.deepEqual(await records(), [])
-})
-
-test('an agent without records costs a warning, and is sent no fields that it would refuse', async (t) => {
-  const { request } = Agent.prototype
-  t.mock.method(Agent.prototype, 'request', function (name, fields, ...rest) {
-    if (fields?.fallback || fields?.has_fallback) return request.call(this, name, { unknown: true })
-    return request.call(this, name === 'private' ? 'unknown' : name, fields, ...rest)
-  })
-  const { attach, visit } = await cluster(t)
-  const app = seneca(answering(fallback(SHOP)))
-  const warnings = []
-  app.log.warn = (text) => warnings.push(text)
-  await attach(app, { pin: SHOP })
-  await visit(app, PAY, async () => assert.equal(await outcome(act(app, PAY)), PAY))
-  assert.match(warnings.join(), /^the agent is too old[^;]*; upgrade the agent$/)
 })

@@ -142,19 +142,6 @@ test('a seed that has started alone refuses ifAbsent without waiting', async (t)
   await shared.set('k', 1)
 })
 
-test('an agent that is too old for deadlines gets no write and no offer', async (t) => {
-  const agent = await fakeAgent(t, { features: [] })
-  const node = await attach(t, { control: agent.control })
-  const refusal = { code: 'bad_request', notRun: true, message: /upgrade the agent/ }
-  await assert.rejects(node.shared.set('k', 1), refusal)
-  await assert.rejects(node.shared.delete('k'), refusal)
-  await assert.rejects(node.retire('cmd:a'), refusal)
-  await assert.rejects(node.serve('cmd:a', () => {}), refusal)
-  assert.equal(await node.health(), 'alone')
-  await node.leave()
-  assert.deepEqual(agent.requests.filter((it) => /^(shared_|retire|serve)/.test(it.do)), [])
-})
-
 test('a condition that is misspelled or has no version is refused', async (t) => {
   const { shared } = await start(t)
   const { version } = await shared.set('k', 1, { ifVersion: undefined, ifAbsent: true })

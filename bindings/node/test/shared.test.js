@@ -126,7 +126,7 @@ describe('shared keys and topics', { concurrency: 4 }, () => {
         const reply = (fields) => socket.write(`${JSON.stringify({ id, ...fields })}\n`)
         const isNew = value !== undefined && !received.includes(value)
         if (value !== undefined) received.push(value)
-        if (!isNew || value === 'later') reply({ peer: 'fake', features: ['shared_edits'] })
+        if (!isNew || value === 'later') reply({ peer: 'fake', features: ['routes'] })
         else if (value === 'lost') socket.end()
         else reply({ error: { code: 'stopped', not_run: value === 'refused' } })
       }

@@ -65,7 +65,7 @@ test('messages that an agent refuses or never reads go to the next one in order'
     createInterface({ input: socket }).on('line', (line) => {
       const { id, value } = JSON.parse(line)
       if (value) values.push(value)
-      if (!value || values.length > 3) return send({ id, ok: true, peer: 'a', health: 'alone' })
+      if (!value || values.length > 3) return send({ id, ok: true, peer: 'a', health: 'alone', features: ['routes'] })
       if (value < 3) return
       send({ id, error: { code: 'stopped', not_run: true } })
       send({ event: 'goodbye' })
