@@ -63,11 +63,6 @@ def test_fallback_takes_the_calls_of_a_closed_offer(node, other):
     assert node.shared.list(ROUTES) == []
 
 
-@pytest.mark.parametrize("node", ["attached"], indirect=True)
-def test_ordinary_offer_has_no_field_that_older_agents_refuse(node):
-    assert "fallback" not in node.offer("cmd:purge")._source.request
-
-
 def test_only_true_declares_a_fallback(other):
     with pytest.raises(TypeError, match="True or False"):
         other.offer("cmd:purge", fallback="false")

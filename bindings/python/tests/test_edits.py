@@ -307,7 +307,7 @@ class FakeAgent:
     def __init__(self, path):
         self.path = path
         self.health = {"health": "ready", "call_timeout_ms": 1, "peer": "a", "name": "a"}
-        self.health.update(ready=True, features=["shared_edits"])
+        self.health.update(ready=True, features=["routes"])
         self.is_silent = False
         self.writes = queue.Queue()
         self.listener = socket.socket(socket.AF_UNIX)
@@ -338,13 +338,6 @@ class FakeAgent:
     def next_write(self):
         return self.writes.get(timeout=LONG)
 
-    def replace(self, features):
-        """Returns once the client is connected to an agent with other features."""
-        earlier = self.connection
-        self.health = {**self.health, "features": features}
-        earlier.shutdown(socket.SHUT_RDWR)
-        until(lambda: self.connection is not earlier)
-
 
 @pytest.fixture
 def fake(agent):
@@ -353,24 +346,6 @@ def fake(agent):
     with contextlib.suppress(OSError):
         fake.listener.shutdown(socket.SHUT_RDWR)
     fake.listener.close()
-
-
-def test_agent_without_shared_edits_gets_no_write_and_no_offer(fake):
-    with attach(fake.path, LONG) as node:
-        fake.replace([])
-        for work in node.shared.delete, node.retire, node.offer:
-            error = error_of(work, "cmd:a")
-            assert error.code == "bad_request" and error.not_run and "upgrade" in error.text
-        assert node.health() and fake.writes.empty()
-
-
-def test_older_agent_gets_no_deadline_for_a_retirement_and_may_not_know_the_pattern(fake):
-    with attach(fake.path, LONG) as node, ThreadPoolExecutor() as pool:
-        retiring = pool.submit(code_of, node.retire, "cmd:none")
-        request = fake.next_write()
-        assert "deadline_ms" not in request
-        fake.reply(request, {"known": False})
-        assert retiring.result(LONG) == "unknown_pattern"
 
 
 def test_deadline_of_a_write_follows_its_timeout_rather_than_the_patience(fake, caplog):

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from conftest import LONG, resources, until
-from grapevine import Call, attach
+from grapevine import Call, Error, attach
 from grapevine._offer_links import OfferLink
 
 LARGE = "x" * 200_000
@@ -89,13 +89,15 @@ def test_action_is_offered_again_before_its_key(agent: Any, monkeypatch: Any) ->
             assert [it.patterns for it in reader.services() if it.patterns] == [["cmd:ping"]]
 
 
-def test_closing_an_offer_that_the_application_reads_ends_its_connection(agent: Any) -> None:
+def test_offer_that_the_application_reads_shares_the_connection(agent: Any) -> None:
     with attach(agent.control, LONG) as node:
-        node.serve("cmd:kept", lambda _: [])
-        with node.offer("cmd:closed") as calls:
-            link = calls._source._link
-        assert link not in node._member.offers.links
-        assert node.act("cmd:kept") == []
+        node.serve("cmd:purge", lambda _: ["purged"])
+        with node.offer("cmd:purge,dry:true"):
+            assert len(node._member.offers.links) == 1
+        with pytest.raises(Error) as absent:
+            node.act("cmd:purge,dry:true")
+        assert absent.value.not_run
+        assert node.act("cmd:purge") == ["purged"]
 
 
 def test_closing_an_offer_does_not_wait_for_another_that_is_moving(agent: Any) -> None:

@@ -182,6 +182,7 @@ def test_unanswered_message_goes_to_the_next_agent_after_a_goodbye():
                     connection.sendall(b'{"event":"goodbye"}\n')
                     return
                 reply = {"id": request.get("id"), "health": "alone", "call_timeout_ms": 1}
+                reply["features"] = ["routes"]
                 connection.sendall(json.dumps(reply).encode() + b"\n")
 
     with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX) as server:

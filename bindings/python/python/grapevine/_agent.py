@@ -33,7 +33,7 @@ from ._requests import CallRequest, CopiedRead, MessageRequest, WaitRequest
 from ._types import Entry, Error, Terms, entry_of, milliseconds, reported
 from ._values import dumps
 from ._waiting import Reply, take
-from ._writes import EDITS, RetireRequest, SharedWriteRequest, too_old
+from ._writes import RetireRequest, SharedWriteRequest
 
 # How long a leave waits for queued calls to start, and for a request to reach an agent.
 STARTING_TIME = 1.0
@@ -251,8 +251,7 @@ class Agent:
     def offer(self, pattern: str, has_handler: bool, fallback: bool) -> CallFeed:
         notice_fork()
         self._refuse_from(Phase.DRAINING)
-        start = partial(CallFeed, self, pattern, has_handler, fallback)
-        return self._open(start, _check_version)
+        return self._open(partial(CallFeed, self, pattern, fallback))
 
     def retire(self, pattern: str, timeout: int) -> Reply:
         return self._submit_work(RetireRequest(pattern, timeout / 1000))
@@ -484,11 +483,6 @@ class Agent:
         request = Request(text, self.reply_time, remember)
         request.is_work = True
         return request
-
-
-def _check_version(health: Any) -> None:
-    if EDITS not in health.get("features", ()):
-        raise too_old()
 
 
 def _warn_if_threads_stall() -> None:

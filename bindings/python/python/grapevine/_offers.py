@@ -27,8 +27,6 @@ WAITING_CALL_BYTES = 256 << 20
 LINGER_MS = 5000
 # A call or a result of this size makes its offer move to a link apart from the others.
 LARGE_BYTES = 128 << 10
-# Beyond this many, an offer that the application reads starts on a shared link.
-MAX_READ_APART = 16
 # The longest that an agent waits for the answers after a withdrawal.
 MAX_WAIT_MS = 3_600_000
 MAY_HAVE_RUN = "the application serving this pattern has withdrawn it; the action may have run"
@@ -62,18 +60,13 @@ class OfferRequest(Request):
 
 
 class CallFeed(Queue):
-    def __init__(
-        self, agent: Agent, pattern: str, has_handler: bool, fallback: bool, is_deferred: bool
-    ) -> None:
+    def __init__(self, agent: Agent, pattern: str, fallback: bool, is_deferred: bool) -> None:
         """A deferred offer doesn't wait for the agent, but begins as if that had restarted."""
         self._bell: _native.Bell | None = None
         super().__init__()
         # As in the agent's calls. The agent says what is wrong with an invalid one.
         self.pattern = _native.canonical(pattern) or pattern
-        # An older agent refuses `fallback`, even if it is false.
-        self.request = fields(
-            "serve", pattern=pattern, worker=agent.worker, fallback=fallback or None
-        )
+        self.request = fields("serve", pattern=pattern, worker=agent.worker, fallback=fallback)
         # Whether a new connection has to repeat the request.
         self.is_confirmed = is_deferred
         self.is_withdrawn = False
@@ -83,16 +76,12 @@ class CallFeed(Queue):
         # The calls that have no answer yet, read or not.
         self._unanswered: set[Ticket] = set()
         self._failing_over: set[Ticket] = set()
-        # An application that reads its own calls closes its offers one by one as it stops. An agent
-        # without routes lets less specific actions stand in then, unless the connection ends too.
-        others = sum(feed._is_read_apart for feed in self._offers.feeds())
-        self._is_read_apart: bool = not has_handler and others < MAX_READ_APART
-        self._is_apart = self._is_read_apart
+        self._is_apart = False
         # During a move, the link that the offer is moving to, and then the one that it has left.
         self._second_link: OfferLink | None = None
         self._is_leaving_second_link = False
         with self._offers.lock:
-            self._link = self._offers.place(self.pattern, self._is_apart)
+            self._link = self._offers.place(self.pattern, is_apart=False)
             self._link.feeds[self.pattern] = self
         try:
             self._begin()

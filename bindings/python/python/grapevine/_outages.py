@@ -14,7 +14,6 @@ from typing import Any, Protocol
 from ._link import Connection, Link, Request, fields
 from ._types import milliseconds
 from ._waiting import Reply
-from ._writes import EDITS, WriteRequest, too_old
 
 # The seconds between health checks, normally and during an outage.
 PROBE_PAUSE = 0.75
@@ -47,8 +46,6 @@ class MainLink(Link):
         self.last_active = time.monotonic()
         self._client = client
         self._has_met_agent = False
-        # What the agent of this connection supports, once it has said so.
-        self._features: list[str] | None = None
         # What a new connection waits for before its greeting. None once that is on its way.
         self._offering: list[Reply] | None = None
         self._next_probe = 0.0
@@ -78,25 +75,7 @@ class MainLink(Link):
             self._outage_since = time.monotonic()
         waited = milliseconds(time.monotonic() - self._outage_since)
         resume = fields("resume", waited_ms=waited, first=not self._has_met_agent)
-        return [resume, *self._client.greet(), fields("health")]
-
-    def _receive_reply(self, form: Any, connection: Connection) -> None:
-        if "health" in form:
-            self._features = form.get("features", [])
-        super()._receive_reply(form, connection)
-
-    def _may_send(self, number: int) -> bool:
-        if self._features is None and isinstance(self._requests.get(number), WriteRequest):
-            return False
-        return super()._may_send(number)
-
-    def _begin_request(self, connection: Connection) -> None:
-        request = self._requests.get(self._unsent[0])
-        if isinstance(request, WriteRequest):
-            request.features = self._features or ()
-            if EDITS not in request.features:
-                return self._remove(self._unsent.popleft()).finish(too_old())
-        super()._begin_request(connection)
+        return [resume, *self._client.greet()]
 
     def _accept(self) -> None:
         self.last_active = time.monotonic()
@@ -118,7 +97,6 @@ class MainLink(Link):
 
     def _disconnect(self, error: OSError) -> None:
         super()._disconnect(error)
-        self._features = None
         if self._outage_since is None:
             self._outage_since = self._silent_since
 

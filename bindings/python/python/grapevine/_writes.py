@@ -8,25 +8,15 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Sequence
 
 from . import _native
 from ._link import REPLY_TIME, Request, fields
-from ._types import Error, Terms, milliseconds, reported
+from ._types import Error, Terms, milliseconds
 
-# The feature of every agent that can take this client's writes and offers.
-EDITS = "shared_edits"
-# The feature of an agent whose `retire` takes a deadline.
-ROUTES = "routes"
 # How many seconds an agent waits for a copy of a retirement.
 CONFIRMATION_TIME = 10
 # How long after its timeout a write may be sent, and may start, so that a timeout of 0 writes.
 GRACE = 0.5
-
-
-def too_old() -> Error:
-    text = "the agent is too old for shared writes and offers from this client; upgrade the agent"
-    return reported("bad_request", text, not_run=True)
 
 
 class WriteRequest(Request):
@@ -35,8 +25,6 @@ class WriteRequest(Request):
     is_work = True
     is_repeatable = False
     if_lost = "the write may have been made"
-    # What the agent that gets it supports.
-    features: Sequence[str] = ()
     # How long after the deadline the reply may come.
     reply_time = REPLY_TIME
 
@@ -52,17 +40,13 @@ class WriteRequest(Request):
         left = max(self._timeout_at - now, 0)
         deadline = milliseconds(_native.real_time() + left + GRACE)
         self._deadline = time.monotonic() + left + GRACE
-        text = f'{self.text},"timeout_ms":{milliseconds(left)}'
-        return f'{text},"deadline_ms":{deadline}' if self._takes_deadline() else text
+        return f'{self.text},"timeout_ms":{milliseconds(left)},"deadline_ms":{deadline}'
 
     def held_until(self) -> float | None:
         return self._deadline + self.reply_time if self.is_sent else None
 
     def is_for_next_agent(self, error: Error) -> bool:
         return error.code == "stopped" and error.not_run
-
-    def _takes_deadline(self) -> bool:
-        return True
 
 
 class SharedWriteRequest(WriteRequest):
@@ -82,6 +66,3 @@ class RetireRequest(WriteRequest):
 
     def __init__(self, pattern: str, timeout: float) -> None:
         super().__init__(fields("retire", pattern=pattern), timeout)
-
-    def _takes_deadline(self) -> bool:
-        return ROUTES in self.features
