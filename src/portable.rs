@@ -13,6 +13,10 @@ use crate::msgpack::{MAX_DEPTH, Reader};
 /// In JSON, bytes are an object with only this key, whose value is their Base64.
 pub const BYTES_KEY: &str = "$bytes";
 
+/// `serde_json` reads a map that starts with this key as the JSON in that key's string, and its
+/// `RawValue` refuses such a map. Any key can come first once a program has sorted or edited a map.
+pub const RESERVED_KEY: &str = "$serde_json::private::RawValue";
+
 /// With its `arbitrary_precision` feature, `serde_json` passes the digits of a number as a map with
 /// only this key, unless the number is an integer that fits in 64 bits.
 const NUMBER_KEY: &str = "$serde_json::private::Number";
@@ -24,6 +28,9 @@ pub const TOO_PRECISE: &str =
     "a number has more digits than a 64-bit float can hold; round it, or write it as a string";
 /// Why an integer is refused.
 pub const INTEGER_TOO_LARGE: &str = "an integer doesn't fit in 64 bits; write it as a string";
+/// Why a map with [`RESERVED_KEY`] is refused.
+pub const HAS_RESERVED_KEY: &str =
+    "the key `$serde_json::private::RawValue` is reserved by `serde_json`; rename the key";
 const NOT_FINITE: &str = "NaN and infinity are not supported; use null or a string instead";
 const TOO_DEEP: &str = "it is nested too deeply; the maximum is 63 levels of lists and maps";
 const UNSUPPORTED_KEY: &str =
@@ -34,6 +41,15 @@ const UNPARSED_JSON: &str = "it contains a `RawValue` or an `arbitrary_precision
     only `serde_json` can write; parse it into a type of your own first";
 const UNKNOWN_TYPE: &str = "it contains a type that other languages can't read; use bytes instead";
 
+/// Where a value comes from, which decides whether it may contain [`RESERVED_KEY`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// It is being written for the first time.
+    New,
+    /// A member has stored it before, perhaps with a release that accepted the key.
+    Stored,
+}
+
 /// Returns the bytes that an object with only this key and this string stands for, if any.
 pub(crate) fn tagged_bytes(key: &str, text: &str) -> Option<Vec<u8>> {
     if key == BYTES_KEY { STANDARD.decode(text).ok() } else { None }
@@ -42,7 +58,7 @@ pub(crate) fn tagged_bytes(key: &str, text: &str) -> Option<Vec<u8>> {
 /// Whether a map from `A` with only this key stands for a number. It is data if it comes straight
 /// from a parser's map, but serde's buffers for tagged enums and flattened fields hide its origin.
 pub(crate) fn is_json_number<'de, A: MapAccess<'de>>(key: &str) -> bool {
-    if type_name::<A::Error>() == type_name::<rmp_serde::decode::Error>() {
+    if is_from_messagepack::<A::Error>() {
         return false;
     }
     let json_maps = ["serde_json::de::", "serde_json::value::"];
@@ -103,23 +119,35 @@ pub(crate) fn is_messagepack<S: Serializer>() -> bool {
     type_name::<S::Error>() == type_name::<rmp_serde::encode::Error>()
 }
 
+/// Like [`is_messagepack`], for the decoder with this type of error.
+pub(crate) fn is_from_messagepack<E>() -> bool {
+    type_name::<E>() == type_name::<rmp_serde::decode::Error>()
+}
+
 /// Checks the nesting and the map keys of the next object, which is inside `depth` lists and maps.
-pub(crate) fn check_structure(reader: &mut Reader<'_>, depth: usize) -> Result<(), &'static str> {
+pub(crate) fn check_structure(
+    reader: &mut Reader<'_>,
+    depth: usize,
+    origin: Origin,
+) -> Result<(), &'static str> {
     if let Some(items) = reader.list_len() {
         let depth = one_deeper(depth)?;
         for _ in 0..items {
-            check_structure(reader, depth)?;
+            check_structure(reader, depth, origin)?;
         }
     } else if let Some(pairs) = reader.map_len() {
         let depth = one_deeper(depth)?;
         for _ in 0..pairs {
             let key = if reader.at_integer() { reader.skip(1).map(|()| "") } else { reader.str() };
             let key = key.map_err(|_| UNSUPPORTED_KEY)?;
+            if origin == Origin::New && key == RESERVED_KEY {
+                return Err(HAS_RESERVED_KEY);
+            }
             let mut value = *reader;
             if pairs == 1 && value.str().is_ok_and(|text| tagged_bytes(key, text).is_some()) {
                 return Err(LOOKS_LIKE_BYTES);
             }
-            check_structure(reader, depth)?;
+            check_structure(reader, depth, origin)?;
         }
     } else if reader.at_extension() || reader.skip(1).is_err() {
         return Err(UNKNOWN_TYPE);

@@ -65,7 +65,10 @@ pub use crate::hostnames::{after_fork_in_child, after_fork_in_parent, before_for
 pub use crate::runtime::pollable::PollSignal;
 pub use crate::runtime::subscription::{Published, Subscribers};
 // The rules for values, which also apply to calls.
-pub use crate::portable::{BYTES_KEY, ExactNumbers, INTEGER_TOO_LARGE, TOO_PRECISE, fits_float};
+pub use crate::portable::{
+    BYTES_KEY, ExactNumbers, HAS_RESERVED_KEY, INTEGER_TOO_LARGE, Origin, RESERVED_KEY,
+    TOO_PRECISE, fits_float,
+};
 // Converting values as a stream.
 pub use crate::config::MAX_VALUE_BYTES;
 pub use crate::value::{Item, Items, Transcoded, read_items, value_of_json};

@@ -20,7 +20,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use crate::error::Error;
 pub use crate::key::Key;
 use crate::msgpack::{self, Problem, Write as _};
-use crate::portable::{ExactNumbers, check_structure, is_bytes, is_messagepack};
+use crate::portable::{
+    ExactNumbers, Origin, check_structure, is_bytes, is_from_messagepack, is_messagepack,
+};
 
 pub use items::{Item, Items};
 pub use transcode::Transcoded;
@@ -84,18 +86,10 @@ impl Value {
     /// # Errors
     /// Returns [`Error::Encode`] if the `Serialize` implementation fails, or if the value contains
     /// something that not every language can read: NaN, infinity, an integer beyond 64 bits, a map
-    /// key that isn't a string or an integer, a map that looks like the JSON form of bytes, or more
-    /// than 63 levels of lists and maps.
+    /// key that isn't a string or an integer, a map that looks like the JSON form of bytes, the key
+    /// `$serde_json::private::RawValue`, or more than 63 levels of lists and maps.
     pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Value, Error> {
-        let mut bytes = Vec::new();
-        msgpack::write_named(&mut bytes, &ExactNumbers(value)).map_err(Error::encode)?;
-        let mut reader = msgpack::Reader::new(&bytes);
-        if is_bytes::<T>() && reader.list_len().is_some() {
-            let content: Vec<u8> = std::iter::from_fn(|| reader.uint().ok()).collect();
-            return Ok(Value::binary(&content));
-        }
-        check_structure(&mut reader, 0).map_err(Error::encode)?;
-        Ok(Value(bytes.into()))
+        Value::encode_from(value, Origin::New)
     }
 
     /// Decodes the value as a `T`.
@@ -147,6 +141,18 @@ impl Value {
         compare::mean_the_same(Items::new(&ours), Items::new(&theirs))
     }
 
+    fn encode_from<T: Serialize + ?Sized>(value: &T, origin: Origin) -> Result<Value, Error> {
+        let mut bytes = Vec::new();
+        msgpack::write_named(&mut bytes, &ExactNumbers(value)).map_err(Error::encode)?;
+        let mut reader = msgpack::Reader::new(&bytes);
+        if is_bytes::<T>() && reader.list_len().is_some() {
+            let content: Vec<u8> = std::iter::from_fn(|| reader.uint().ok()).collect();
+            return Ok(Value::binary(&content));
+        }
+        check_structure(&mut reader, 0, origin).map_err(Error::encode)?;
+        Ok(Value(bytes.into()))
+    }
+
     fn binary(content: &[u8]) -> Value {
         let mut bytes = Vec::new();
         bytes.put_bin(content);
@@ -157,7 +163,7 @@ impl Value {
     /// has to be converted, for example because it has an extension type, or a list as a key.
     fn readable(&self) -> Result<Cow<'_, [u8]>, Problem> {
         let mut reader = msgpack::Reader::new(&self.0);
-        if check_structure(&mut reader, 0).is_ok() && reader.is_empty() {
+        if check_structure(&mut reader, 0, Origin::Stored).is_ok() && reader.is_empty() {
             return Ok(Cow::Borrowed(&self.0));
         }
         let mut converted = Transcoded::with_limit(usize::MAX);
@@ -180,9 +186,9 @@ pub fn read_items<R>(value: &Value, read: impl FnOnce(Items<'_>) -> R) -> R {
 /// Turns converted JSON into a value.
 ///
 /// # Errors
-/// Returns [`Error::Encode`] if it is nested too deeply.
-pub fn value_of_json(json: Transcoded) -> Result<Value, Error> {
-    check_structure(&mut msgpack::Reader::new(&json.bytes), 0).map_err(Error::encode)?;
+/// Returns [`Error::Encode`] if it is nested too deeply, or is new and has the reserved key.
+pub fn value_of_json(json: Transcoded, origin: Origin) -> Result<Value, Error> {
+    check_structure(&mut msgpack::Reader::new(&json.bytes), 0, origin).map_err(Error::encode)?;
     Ok(Value(json.bytes.into()))
 }
 
@@ -238,7 +244,8 @@ impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if is_messagepack::<S>() {
             // What the JSON data model can't hold would be altered on the way.
-            check_structure(&mut msgpack::Reader::new(&self.0), 0).map_err(ser::Error::custom)?;
+            check_structure(&mut msgpack::Reader::new(&self.0), 0, Origin::Stored)
+                .map_err(ser::Error::custom)?;
         }
         read_items(self, |items| serialize::serialize(items, serializer))
     }
@@ -248,7 +255,9 @@ impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Value, D::Error> {
         let mut converted = Transcoded::with_limit(usize::MAX);
         converted.seed().deserialize(deserializer)?;
-        Value::encode(&converted).map_err(de::Error::custom)
+        // Reading a stored value, or a part of one, isn't a write.
+        let origin = if is_from_messagepack::<D::Error>() { Origin::Stored } else { Origin::New };
+        Value::encode_from(&converted, origin).map_err(de::Error::custom)
     }
 }
 
@@ -261,6 +270,7 @@ mod tests {
     use serde::Deserialize;
 
     use super::*;
+    use crate::portable::RESERVED_KEY;
 
     fn shown<T: Serialize>(value: T) -> String {
         Value::encode(&value).unwrap().to_string()
@@ -284,6 +294,19 @@ mod tests {
     }
 
     #[test]
+    fn stored_value_with_the_reserved_key_can_be_read_but_not_encoded_again() {
+        let map = BTreeMap::from([(RESERVED_KEY.to_owned(), "[1]".to_owned())]);
+        let stored = Value::from_msgpack(rmp_serde::to_vec(&map).unwrap());
+        assert_eq!(stored.decode::<BTreeMap<String, String>>().unwrap(), map);
+        assert_eq!(stored.decode::<Value>().unwrap(), stored);
+        let json = serde_json::to_string(&stored).unwrap();
+        assert_eq!(json, r#"{"$serde_json::private::RawValue":"[1]"}"#);
+        assert_eq!(stored.to_string(), json);
+        assert!(Value::encode(&stored).is_err());
+        assert!(serde_json::from_str::<Value>(&json).is_err());
+    }
+
+    #[test]
     fn what_another_language_would_misread_is_refused() {
         fn assert_refused(value: impl Serialize, advice: &str) {
             let nested = BTreeMap::from([("a", [Some(Ok::<_, ()>(&value))])]);
@@ -298,6 +321,8 @@ mod tests {
         assert_refused(i128::from(i64::MIN) - 1, "as a string");
         assert_refused(BTreeMap::from([((1, 1), 2)]), "convert the keys");
         assert_refused(BTreeMap::from([("$bytes", "Af8=")]), "rename the key");
+        assert_refused(BTreeMap::from([(RESERVED_KEY, 1)]), "is reserved");
+        assert_refused(BTreeMap::from([("!", 1), (RESERVED_KEY, 1)]), "is reserved");
         let extension = Value::from_msgpack([0xd4, 1, 2]);
         assert_refused(extension, "use bytes");
         let boolean_keys = Value::from_msgpack([0x81, 0xc3, 2]);

@@ -3,6 +3,7 @@
 use std::os::fd::{AsFd, AsRawFd, IntoRawFd, RawFd};
 use std::time::Duration;
 
+use grapevine_cluster::support::RESERVED_KEY;
 use grapevine_cluster::{
     Change, Delivery, Event, Pollable, RecvTimeoutError, SharedEntry, Subscription, Value, Watch,
 };
@@ -105,9 +106,13 @@ impl Source {
     }
 
     fn answer(&self, call: u64, result: &str) -> Result<()> {
-        let result =
-            crate::guest::with_default_floats(|| json::from_slice(&mut Vec::from(result)))?;
-        self.with_inbox(|inbox| _ = inbox.answer(call, Ok(result)))
+        let result = crate::guest::with_default_floats(|| json::from_slice(&mut Vec::from(result)));
+        // Python has written this JSON, so only serde_json's reserved key can be wrong with it.
+        let result = result.map_err(|_| {
+            let text = format!("the result cannot be used: the key {RESERVED_KEY} is reserved");
+            Failure::new("result_not_objarr", text)
+        });
+        self.with_inbox(|inbox| _ = inbox.answer(call, result))
     }
 
     fn refuse(

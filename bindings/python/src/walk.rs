@@ -5,7 +5,9 @@
 //! and `_values.py` resumes it with a replacement.
 
 use grapevine_cluster::Value;
-use grapevine_cluster::support::{BYTES_KEY, INTEGER_TOO_LARGE, MAX_VALUE_BYTES};
+use grapevine_cluster::support::{
+    BYTES_KEY, HAS_RESERVED_KEY, INTEGER_TOO_LARGE, MAX_VALUE_BYTES, RESERVED_KEY,
+};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::sync::critical_section::with_critical_section;
@@ -165,7 +167,14 @@ impl Progress {
     fn advance(&mut self, py: Python<'_>, output: &mut impl Output) -> PyResult<()> {
         while let Some(step) = self.steps.pop() {
             match step {
-                Step::Key(key) => output.key(text_of(&self.utf8(&key.into_bound(py))?)?)?,
+                Step::Key(key) => {
+                    let key = self.utf8(&key.into_bound(py))?;
+                    // The library refuses it in a call, with the call's own error code.
+                    if !self.is_call && key.as_bytes() == RESERVED_KEY.as_bytes() {
+                        return Err(PyValueError::new_err(HAS_RESERVED_KEY));
+                    }
+                    output.key(text_of(&key)?)?;
+                }
                 Step::Close(container) => {
                     self.ancestors.pop();
                     output.close(container);

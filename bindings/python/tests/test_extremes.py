@@ -46,3 +46,9 @@ def test_unreadable_result_does_not_hide_other_answers(agent, other):
             results = {answer.name: answer.result for answer in node.act_all("cmd:odd")}
             assert results == {"other": [1], "subject": None}
             assert code_of(node.act, "cmd:odd", to="subject") == "result_not_objarr"
+
+
+def test_result_with_the_reserved_key_fails_its_call(node, other):
+    node.serve("cmd:odd", lambda call: {"$serde_json::private::RawValue": "1"})
+    assert other.wait_for("cmd:odd", LONG)
+    assert code_of(other.act, "cmd:odd") == code_of(node.act, "cmd:odd") == "result_not_objarr"

@@ -11,8 +11,7 @@ use std::time::{Duration, Instant};
 use grapevine_cluster::support::unless_closed;
 use grapevine_service::json;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
 use crate::failure::Failure;
@@ -276,9 +275,9 @@ impl Client {
         match self.lines.next() {
             Ok(Some(Line::Bytes(bytes))) => {
                 let starts_as_object = bytes.starts_with(b"{");
-                match json::from_slice::<&RawValue>(bytes) {
-                    Ok(line) if line.get().starts_with('{') => {
-                        let line = Object::of(line.get());
+                match valid_json(bytes) {
+                    Ok(line) if line.starts_with('{') => {
+                        let line = Object::of(line);
                         self.lines.release();
                         with_compact_outcome(line).map(Some)
                     }
@@ -354,6 +353,12 @@ pub fn refused(error: &Object) -> Failure {
     let message = error.text("message").unwrap_or_default();
     let is_temporary = TEMPORARY.iter().any(|code| error.get("code") == *code);
     if is_temporary { Failure::Failed(message) } else { Failure::Refused(message) }
+}
+
+/// Returns a line without the white space around it. A `RawValue` would refuse some stored values.
+fn valid_json(line: &mut [u8]) -> serde_json::Result<&str> {
+    json::from_slice::<IgnoredAny>(line)?;
+    str::from_utf8(line.trim_ascii()).map_err(serde::de::Error::custom)
 }
 
 /// Gives the outcome of a call the form of other output, because the agent passes it on as it is.

@@ -1,6 +1,6 @@
 //! Reads JSON while it stays text. As a `serde_json::Value`, it can take 70 times the memory.
 //!
-//! The text must be valid JSON without white space around it, as a `RawValue` is.
+//! The text must be valid JSON without white space around it.
 
 use std::fmt::{self, Display, Write};
 

@@ -11,6 +11,7 @@ use grapevine_service::json;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::value::RawValue;
 
+use crate::protocol::describe;
 use crate::shell::Started;
 
 /// The maximum size of a result, in bytes.
@@ -96,8 +97,10 @@ impl Output {
         if text.trim().is_empty() {
             return Ok(RawValue::NULL.to_owned());
         }
-        let result: Box<RawValue> = json::from_slice(&mut text.into_owned().into_bytes())
-            .map_err(|error| format!("it is not JSON: {error}"))?;
+        let result: Box<RawValue> =
+            json::from_slice(&mut text.into_owned().into_bytes()).map_err(|error| {
+                if error.is_data() { describe(&error) } else { format!("it is not JSON: {error}") }
+            })?;
         match result.get().as_bytes().first() {
             Some(b'{' | b'[' | b'n') => Ok(result),
             _ => Err("it is neither an object nor an array".to_owned()),

@@ -3,7 +3,8 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use grapevine_cluster::support::{
-    MAX_VALUE_BYTES, Transcoded, decode_lossy, is_key, value_limit, value_of_json, value_too_large,
+    MAX_VALUE_BYTES, Origin, Transcoded, decode_lossy, is_key, value_limit, value_of_json,
+    value_too_large,
 };
 use grapevine_cluster::{Error, Node, Stats, Value};
 use grapevine_service::json::{
@@ -20,10 +21,11 @@ const ALWAYS_CONVERTED_BYTES: usize = 1 << 20;
 ///
 /// # Errors
 /// Returns [`Error::Encode`] if the text is not JSON, is nested more than 63 levels deep, or
-/// wouldn't come back unchanged because of a long number, a repeated key or a lone surrogate.
+/// wouldn't come back unchanged because of a long number, a repeated key, a lone surrogate or the key
+/// `$serde_json::private::RawValue`.
 /// Returns [`Error::ValueTooLarge`] if it is far more than any node can store.
 pub fn value_from_json(text: &str) -> Result<Value, Error> {
-    convert(text, MAX_VALUE_BYTES).map_err(Error::from)
+    convert(text, MAX_VALUE_BYTES, Origin::New).map_err(Error::from)
 }
 
 /// Like [`value_from_json`], for a value that `node` will store.
@@ -32,7 +34,16 @@ pub fn value_from_json(text: &str) -> Result<Value, Error> {
 /// As for [`value_from_json`]. If the value is far over the node's limit, this fails without parsing
 /// the rest. The node checks the exact limit.
 pub fn value_for(node: &Node, text: &str) -> Result<Value, Error> {
-    convert(text, value_limit(node)).map_err(Error::from)
+    convert(text, value_limit(node), Origin::New).map_err(Error::from)
+}
+
+/// Encodes the JSON of a value that was stored before, such as one in a backup. `limit` is the size
+/// of the largest value that the caller can use.
+///
+/// # Errors
+/// As for [`value_for`], except that it accepts the key `$serde_json::private::RawValue`.
+pub fn stored_value(text: &str, limit: usize) -> Result<Value, Error> {
+    convert(text, limit, Origin::Stored).map_err(Error::from)
 }
 
 /// Encodes a value that a person has typed: JSON such as `80` or `[1, 2]`, or else a string.
@@ -51,7 +62,7 @@ pub fn value_from_text(text: &str) -> Result<Value, Error> {
     }
     // Unlike the conversion, this accepts any depth and any number.
     let is_json = || serde_json::from_str::<IgnoredAny>(json).is_ok();
-    match convert(json, MAX_VALUE_BYTES) {
+    match convert(json, MAX_VALUE_BYTES, Origin::New) {
         Ok(value) => Ok(value),
         Err(refusal) if is_json() => Err(refusal.into()),
         Err(Refusal::NotJson(error)) if starts_like_json(json) => Err(Error::encode(format!(
@@ -78,7 +89,7 @@ impl From<Refusal> for Error {
     }
 }
 
-fn convert(text: &str, limit: usize) -> Result<Value, Refusal> {
+fn convert(text: &str, limit: usize, origin: Origin) -> Result<Value, Refusal> {
     let changed = |problem| Refusal::Other(Error::encode(problem));
     // Bytes are a third longer until their Base64 has been decoded.
     let max_bytes = ALWAYS_CONVERTED_BYTES.max(limit + limit / 2);
@@ -92,7 +103,7 @@ fn convert(text: &str, limit: usize) -> Result<Value, Refusal> {
         Err(error) => return Err(Refusal::NotJson(error)),
     }
     check_exact(text).map_err(changed)?;
-    value_of_json(json).map_err(Refusal::Other)
+    value_of_json(json, origin).map_err(Refusal::Other)
 }
 
 /// Tells an object or a list from other text in brackets, such as `[::1]:80`, an INI file or

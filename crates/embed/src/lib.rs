@@ -21,5 +21,6 @@ pub use filter::Filter;
 pub use grapevine_cluster::support::whole_milliseconds;
 pub use joining::Read;
 pub use json::{
-    all_stats, entry_from_text, unix_milliseconds, value_for, value_from_json, value_from_text,
+    all_stats, entry_from_text, stored_value, unix_milliseconds, value_for, value_from_json,
+    value_from_text,
 };

@@ -17,9 +17,9 @@ const NUMBERS: &str = "0 -0 -0.0 1 -1 127 128 -32 -33 255 256 65535 65536 -129 -
     9007199254740993 18446744073709551615 -9223372036854775808 0.1 1.0 1.10 1e2 1E-7 5e-324 1e22 \
     1.7976931348623157e308 0.30000000000000004 0.10000000000000001";
 const STRINGS: &str = r#"a b \u0061 é \u00e9 😀 \ud83d\ude00 \n\t\"\\\/ \u0000 \u007f\u0085 ¢ 7 Af8= Af8
-    $bytes $bytes $serde_json::private::Number $serde_json::private::RawValue"#;
+    $bytes $bytes $serde_json::private::Number"#;
 const REFUSED: &str = r#"18446744073709551616 -9223372036854775809 0.12345678901234567890123 1e999
-    1e-999 "\ud83d" "\udc00x" 01 tru , "a"#;
+    1e-999 "\ud83d" "\udc00x" {"$serde_json::private::RawValue":"1"} 01 tru , "a"#;
 
 /// The oracle, which keeps the order and the repeated keys of a map.
 enum Tree {

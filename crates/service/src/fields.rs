@@ -6,8 +6,6 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use serde_json::value::RawValue;
-
 use crate::json::changes::{Numbers, scan};
 use crate::json::keys::{HashedKey, KeyHasher, unquoted};
 use crate::json::{self, is_integer, problem};
@@ -95,11 +93,11 @@ impl<'a> Fields<'a> {
     /// Reads the fields up to the first error, such as the end of truncated input.
     pub(crate) fn read_part(text: &'a str) -> (Fields<'a>, Option<serde_json::Error>) {
         let mut index = Index::default();
-        let range_of = |part: &RawValue| {
-            let start = part.get().as_ptr().addr() - text.as_ptr().addr();
-            start..start + part.get().len()
+        let range_of = |part: &str| {
+            let start = part.as_ptr().addr() - text.as_ptr().addr();
+            start..start + part.len()
         };
-        let read = json::read_fields(serde_json::Deserializer::from_str(text), |key, value| {
+        let read = json::read_fields(text, |key, value| {
             index.push(range_of(key), range_of(value));
             // Each key takes more memory than its text.
             index.check_len()

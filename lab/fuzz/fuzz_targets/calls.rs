@@ -29,6 +29,11 @@ fuzz_target!(|text: &str| {
         assert!(built.is_err());
         return;
     }
+    // The oracle needs `RawValue`, which refuses serde_json's reserved key.
+    if serde_json::from_str::<&RawValue>(text).is_err() {
+        assert!(built.is_err());
+        return;
+    }
     assert_eq!(is_exact, survives(text.trim()));
     match built {
         Ok(built) => {

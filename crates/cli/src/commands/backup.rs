@@ -7,12 +7,11 @@
 use std::collections::{BTreeSet, HashSet};
 use std::io::{self, Write};
 
-use grapevine_cluster::support::is_route;
-use grapevine_embed::value_from_json;
+use grapevine_cluster::support::{MAX_VALUE_BYTES, is_route};
+use grapevine_embed::{stored_value, value_from_json};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Number;
-use serde_json::value::RawValue;
 
 use crate::json_text;
 use crate::plain::printable_json;
@@ -25,11 +24,11 @@ const ENTRY_FIELDS: [&str; 7] =
     ["key", "value", "msgpack", "ttl_ms", "listed_ms", "writer", "written_ms"];
 
 #[derive(Deserialize)]
-struct Backup<E> {
+struct Backup {
     error: Option<IgnoredAny>,
     #[serde(default)]
     joining: bool,
-    entries: Option<Vec<E>>,
+    entries: Option<Vec<Entry<IgnoredAny>>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -72,8 +71,9 @@ pub fn write(entries: Vec<ExportedEntry>, now_ms: u64, mut out: impl Write) -> i
             out.write_all(b",")?;
         }
         let ExportedEntry { key, msgpack, ttl_ms, writer, written_ms, .. } = entry;
-        let value = serde_json::value::to_raw_value(&msgpack.0)?;
-        let msgpack = msgpack.unless_restored_by(value.get());
+        let value = msgpack.0.clone();
+        let json = serde_json::to_string(&value)?;
+        let msgpack = msgpack.unless_restored_by(&json);
         let entry = Entry {
             key,
             value,
@@ -94,7 +94,7 @@ pub fn parse(text: &[u8], now_ms: u64) -> Result<Contents, String> {
     if text.trim_ascii_start().starts_with(b"[") {
         return Err(NO_ENTRIES.to_owned());
     }
-    let backup: Backup<Entry<&RawValue>> = serde_json::from_slice(text).map_err(|error| {
+    let backup: Backup = serde_json::from_slice(text).map_err(|error| {
         if error.is_eof() {
             format!("it is incomplete ({error}); use another backup")
         } else {
@@ -111,14 +111,18 @@ pub fn parse(text: &[u8], now_ms: u64) -> Result<Contents, String> {
     }
     let entries = backup.entries.ok_or(NO_ENTRIES)?;
     let mut keys = HashSet::new();
-    let mut contents = Contents { unknown_fields: unknown_fields(text)?, ..Contents::default() };
-    for (index, entry) in entries.iter().enumerate() {
+    // Serde can't return the text of a value that has serde_json's reserved key.
+    let text = str::from_utf8(text).map_err(|error| format!("it is not text ({error})"))?;
+    let list = json_text::field(text.trim_ascii(), "entries").unwrap_or_default();
+    let mut contents = Contents { unknown_fields: unknown_fields(list)?, ..Contents::default() };
+    for (index, (entry, text)) in entries.iter().zip(json_text::items(list)).enumerate() {
         let locate =
             |problem: &str| format!("entry {} (`{:.256}`): {problem}", index + 1, entry.key);
         if !keys.insert(&entry.key) {
             return Err(locate("an earlier entry has the same key; remove one of them"));
         }
-        let msgpack = exact_value(entry).map_err(|problem| locate(&problem))?;
+        let json = json_text::field(text, "value").unwrap_or_default();
+        let msgpack = exact_value(entry, json).map_err(|problem| locate(&problem))?;
         let age_ms = entry.listed_ms.map(|listed_ms| now_ms.saturating_sub(listed_ms));
         let ttl_ms = entry.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(age_ms.unwrap_or(0)));
         if is_route(&entry.key) {
@@ -138,13 +142,11 @@ pub fn parse(text: &[u8], now_ms: u64) -> Result<Contents, String> {
 }
 
 /// Fails if an entry that was written by hand has one, because that is probably a misspelled TTL.
-fn unknown_fields(text: &[u8]) -> Result<BTreeSet<String>, String> {
-    let backup: Backup<&RawValue> =
-        serde_json::from_slice(text).map_err(|error| describe(&error))?;
+fn unknown_fields(entries: &str) -> Result<BTreeSet<String>, String> {
     let mut unknown = BTreeSet::new();
-    for (index, entry) in backup.entries.iter().flatten().enumerate() {
-        let is_exported = json_text::field(entry.get(), "written_ms").is_some();
-        let fields = json_text::fields(entry.get()).map(|(field, _)| field);
+    for (index, entry) in json_text::items(entries).enumerate() {
+        let is_exported = json_text::field(entry, "written_ms").is_some();
+        let fields = json_text::fields(entry).map(|(field, _)| field);
         for field in fields.filter(|field| !ENTRY_FIELDS.contains(&field.as_str())) {
             if !is_exported {
                 let advice = "use `key`, `value` and `ttl_ms`";
@@ -156,9 +158,11 @@ fn unknown_fields(text: &[u8]) -> Result<BTreeSet<String>, String> {
     Ok(unknown)
 }
 
-fn exact_value(entry: &Entry<&RawValue>) -> Result<Encoded, String> {
-    let json = entry.value.get();
+fn exact_value(entry: &Entry<IgnoredAny>, json: &str) -> Result<Encoded, String> {
     match &entry.msgpack {
+        None if entry.written_ms.is_some() => {
+            stored_value(json, MAX_VALUE_BYTES).map(Encoded).map_err(|error| error.to_string())
+        }
         None => value_from_json(json).map(Encoded).map_err(|error| error.to_string()),
         Some(exact) if grapevine_service::json::is_same(json, &exact.to_json(), stands_for) => {
             Ok(exact.clone())
@@ -273,6 +277,14 @@ mod tests {
         let contents = parse(text.as_bytes(), LISTED_MS).unwrap();
         assert_eq!(contents.entries.len(), 1);
         assert_eq!(Vec::from_iter(contents.unknown_fields), ["revision"]);
+    }
+
+    #[test]
+    fn only_an_exported_value_may_have_the_reserved_key() {
+        let entry = r#""key":"k","value":{"$serde_json::private::RawValue":"1"}"#;
+        let read = |more| parse(format!(r#"{{"entries":[{{{entry}{more}}}]}}"#).as_bytes(), 0);
+        assert_eq!(read(r#","written_ms":1"#).unwrap().entries.len(), 1);
+        assert!(read("").unwrap_err().contains("is reserved"));
     }
 
     #[test]

@@ -10,7 +10,6 @@ use grapevine_cluster::{
 use grapevine_service::{Pattern, Service};
 use parking_lot::Mutex;
 use serde::Serialize;
-use serde_json::value::RawValue;
 
 use crate::http::actions::ActionList;
 use crate::http::filter;
@@ -20,6 +19,7 @@ use crate::http::recorded::Recorded;
 use crate::http::shared_list::SharedList;
 use crate::http::traffic::Samples;
 use crate::http::values::{listed, without_quotes};
+use crate::json_text::{self, Object};
 use crate::plain::printable_json;
 use crate::protocol::MemberLine;
 
@@ -110,20 +110,25 @@ pub(super) struct Pages {
 }
 
 #[derive(Serialize)]
-struct State<'a> {
+struct State {
     peer: PeerAddr,
     cluster: String,
     health: Health,
-    members: &'a RawValue,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    filter_error: Option<&'a RawValue>,
-    /// Why the filter or the search for offers has found nobody.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    filter_hint: Option<&'a RawValue>,
     counts: Counts,
     events: Vec<Recorded>,
     /// The number of the last event.
     last: u64,
+}
+
+/// The part of the state that is cached.
+#[derive(Serialize)]
+struct MemberList {
+    members: Vec<ListedMember>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    filter_error: Option<String>,
+    /// Why the filter or the search for offers has found nobody.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    filter_hint: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -209,7 +214,7 @@ impl Pages {
         }
     }
 
-    /// Returns a JSON array of the member list, the filter's error, and its hint.
+    /// Returns a [`MemberList`] as JSON.
     fn members(&self, filter: &str, keys: &str, search: &str) -> Arc<str> {
         let node = self.service.node();
         self.members.get(&format!("{filter:?} {keys:?} {search:?}"), || {
@@ -232,33 +237,33 @@ impl Pages {
                 }
                 ListedMember { line, offers, matches }
             };
-            let lines: Vec<ListedMember> = members.into_iter().map(line).collect();
-            serde_json::to_string(&(lines, error, hint)).unwrap_or_default()
+            let members = members.into_iter().map(line).collect();
+            serde_json::to_string(&MemberList { members, filter_error: error, filter_hint: hint })
+                .unwrap_or_default()
         })
     }
 
     fn state(&self, members: &str, kind: &str, after: u64) -> Response {
         let node = self.service.node();
-        let (members, filter_error, filter_hint) = match serde_json::from_str(members) {
-            Ok(parts) => parts,
-            Err(error) => return Response::error("500 Internal Server Error", &error.to_string()),
-        };
         let history = self.history.lock();
         let events = history.latest(kind, after);
         let counts = history.counts();
         let last = history.last();
         drop(history);
-        Response::json(&State {
+        let state = State {
             peer: node.addr(),
             cluster: node.cluster(),
             health: node.health(),
-            members,
-            filter_error,
-            filter_hint,
             counts,
             events,
             last,
-        })
+        };
+        // A `RawValue` would refuse the list if a member had a key with serde_json's reserved name.
+        let mut state = Object::of(&serde_json::to_string(&state).unwrap_or_default());
+        for (name, json) in json_text::fields(members) {
+            state.insert(&name, json);
+        }
+        Response::new(JSON, printable_json(state.to_string()))
     }
 
     fn actions(&self, search: &str, state: &str) -> Response {

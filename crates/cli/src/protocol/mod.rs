@@ -6,10 +6,10 @@ pub mod services;
 pub mod shared;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
 use std::time::Duration;
 
-use grapevine_cluster::support::{SharedSnapshot, hide_keys, hide_value};
+use grapevine_cluster::support::{RESERVED_KEY, SharedSnapshot, hide_keys, hide_value};
 use grapevine_cluster::{
     Entry, Error, Event, Health, Key, Member, Name, Node, PeerAddr, SharedEntry, Value,
 };
@@ -17,8 +17,8 @@ use grapevine_service::log_limited;
 use grapevine_service::{Drained, IncomingCall, ServiceEvent};
 use log::Level;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde::de::value::MapDeserializer;
+use serde::de::value::{MapAccessDeserializer, StringDeserializer};
+use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny, MapAccess};
 use serde_json::value::RawValue;
 
 use crate::plain::printable_json;
@@ -40,7 +40,20 @@ pub const SERVICE_PREFIX: &str = "service/";
 pub const RESTORE_TIME: Duration = Duration::from_secs(1);
 
 /// The fields of a request, as slices of its text.
-pub type Fields<'a> = BTreeMap<String, &'a RawValue>;
+pub type Fields<'a> = BTreeMap<String, &'a str>;
+
+/// A field that stays JSON. Unlike a `RawValue`, it can hold serde_json's reserved key.
+///
+/// Serde can't provide such text, so deserializing only checks that the field is there. The parser
+/// of the request or the file then fills it in.
+#[derive(Default)]
+pub struct Json(pub String);
+
+impl<'de> serde::Deserialize<'de> for Json {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Json, D::Error> {
+        IgnoredAny::deserialize(deserializer).map(|_| Json::default())
+    }
+}
 
 /// Refuses any field.
 #[derive(serde::Deserialize)]
@@ -49,8 +62,32 @@ pub struct NoFields {}
 
 /// Reads the fields of the request with this name.
 pub fn fields_of<T: DeserializeOwned>(name: &str, fields: Fields<'_>) -> Result<T, ReplyError> {
-    T::deserialize(MapDeserializer::new(fields.into_iter()))
-        .map_err(|error| bad_fields(name, &error))
+    let reader = FieldReader { fields: fields.into_iter(), value: "" };
+    T::deserialize(MapAccessDeserializer::new(reader)).map_err(|error| bad_fields(name, &error))
+}
+
+/// Hands the fields of a request to serde.
+struct FieldReader<'a> {
+    fields: btree_map::IntoIter<String, &'a str>,
+    /// The value of the latest key.
+    value: &'a str,
+}
+
+impl<'a> MapAccess<'a> for FieldReader<'a> {
+    type Error = serde_json::Error;
+
+    fn next_key_seed<K: DeserializeSeed<'a>>(
+        &mut self,
+        seed: K,
+    ) -> serde_json::Result<Option<K::Value>> {
+        let Some((name, value)) = self.fields.next() else { return Ok(None) };
+        self.value = value;
+        seed.deserialize(StringDeserializer::new(name)).map(Some)
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'a>>(&mut self, seed: V) -> serde_json::Result<V::Value> {
+        seed.deserialize(&mut serde_json::Deserializer::from_str(self.value))
+    }
 }
 
 pub fn bad_fields(name: &str, error: &serde_json::Error) -> ReplyError {
@@ -61,6 +98,9 @@ pub fn bad_fields(name: &str, error: &serde_json::Error) -> ReplyError {
 /// that is in the wrong place.
 pub fn describe(error: &serde_json::Error) -> String {
     let text = error.to_string();
+    if text.starts_with("unsupported nesting of RawValue") {
+        return format!("the key {RESERVED_KEY} is reserved");
+    }
     if text.starts_with("invalid type: string") { hide_value(&text) } else { text }
 }
 

@@ -314,18 +314,12 @@ fn health_succeeds_only_if_the_agent_is_ready() {
 /// therefore compared as text.
 #[test]
 #[ignore = "slow"]
-fn special_names_of_serde_json_are_ordinary() {
+fn name_of_serde_json_for_numbers_is_ordinary() {
     let agent = Agent::start(&[]);
     let watch = agent.start_command(&["events"]);
     first_line(&agent, &watch, "warm-up");
     let mut talk = agent.connect();
-    let name = "$serde_json::private::RawValue";
     for object in [
-        format!(r#"{{"{name}":"[1]"}}"#),
-        format!(r#"{{"{name}":"[1"}}"#),
-        format!(r#"{{"{name}":1}}"#),
-        format!(r#"{{"{name}":"[1]","more":2}}"#),
-        format!(r#"[{{"x":{{"{name}":"{{}}"}}}}]"#),
         r#"{"$serde_json::private::Number":"1"}"#.to_owned(),
         r#"{"$serde_json::private::Number":"one"}"#.to_owned(),
     ] {

@@ -50,7 +50,9 @@ fn extreme_result_or_error_does_not_hide_other_answers() {
     let raw = |text: String| Ok(RawValue::from_string(format!("[{text}]")).unwrap());
     let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
     let failure = |details| Err(Failure::new(ESCAPES, texts().concat()).with_details(details));
-    let values = Vec::from_iter(small_values().into_iter().map(Value::from_msgpack));
+    let mut values = Vec::from_iter(small_values().into_iter().map(Value::from_msgpack));
+    // A `RawValue` can't hold this key, so reserved_key.rs covers it.
+    values.retain(|value| !value.to_string().contains("$serde_json::private::RawValue"));
     let mut outcomes =
         vec![failure(json!({"__proto__": texts()})), raw(json!(texts()).to_string())];
     outcomes.push(raw(json!(values).to_string()));
@@ -299,7 +301,7 @@ fn small_values() -> Vec<Vec<u8>> {
         b"\x92\xca\x7f\xc0\0\0\xca\x7f\x80\0\0".to_vec(), // NaN and infinity
         encode(&(f64::MAX, 5e-324, -0.0, u64::MAX, i64::MIN)),
         encode(&json!({"__proto__": {"": null}, ESCAPES: texts()})),
-        encode(&json!({"$serde_json::private::RawValue": "["})),
+        b"\x81\xbe$serde_json::private::RawValue\xa1[".to_vec(),
         encode(&""),
         encode(&()),
         nested(63),

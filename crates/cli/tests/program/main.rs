@@ -35,6 +35,7 @@ mod outputs;
 mod refusals;
 mod releases;
 mod requests;
+mod reserved_key;
 mod resuming;
 mod saved_text;
 mod seeds;

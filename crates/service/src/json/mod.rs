@@ -1,9 +1,9 @@
 //! Parsing for untrusted JSON, such as input from the agent's clients, C callers or configuration.
 //!
 //! `serde_json::from_str` has trouble with two kinds of valid JSON. It rejects strings that
-//! JavaScript has cut in the middle of an emoji. It also reparses any string under the key
-//! `$serde_json::private::RawValue` with no depth limit, so a few hundred kB of input can overflow
-//! the stack.
+//! JavaScript has cut in the middle of an emoji. And if an object starts with the key
+//! `$serde_json::private::RawValue`, its `Value` parses that key's string in the object's place,
+//! while its `RawValue` fails.
 
 pub(crate) mod changes;
 pub(crate) mod keys;
@@ -163,7 +163,7 @@ fn prints_as(json: &serde_json::Value, text: &str) -> bool {
 /// Parses a `T` that may borrow from `text`, after replacing lone surrogates with U+FFFD in place.
 ///
 /// For fields that hold arbitrary JSON, use [`grapevine_cluster::Value`] or `RawValue` rather than
-/// `serde_json::Value`.
+/// `serde_json::Value`. They refuse the key that it would misread.
 ///
 /// # Errors
 /// Fails if the text isn't valid JSON, or can't be deserialized as a `T`.

@@ -1,36 +1,50 @@
 //! Finds the fields of an object and the items of a list, which stay text.
+//!
+//! The parts aren't `RawValue`s, because those can't hold an object that starts with serde_json's
+//! reserved key, and a stored value may.
 
 use std::borrow::Cow;
 use std::fmt;
 
-use serde::Deserialize;
-use serde::de::{self, Deserializer, MapAccess, Visitor};
+use serde::de::{self, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use crate::json::keys::unquoted;
+
+const WHITESPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 
 /// Passes each top-level field of an object to `take`, with its key still in quotes.
 ///
 /// # Errors
 /// Stops at the first error of the text or of `take`, after the fields before it.
 pub fn read_fields<'a>(
-    mut reader: serde_json::Deserializer<impl serde_json::de::Read<'a>>,
-    take: impl FnMut(&'a RawValue, &'a RawValue) -> Result<(), String>,
+    text: &'a str,
+    mut take: impl FnMut(&'a str, &'a str) -> Result<(), String>,
 ) -> serde_json::Result<()> {
-    reader.deserialize_any(EachField(take))?;
-    reader.end()
+    let mut rest = Rest(text);
+    if !rest.skip('{') {
+        return Err(error_in(text));
+    }
+    let mut is_first = true;
+    while !rest.skip('}') {
+        let field = if is_first || rest.skip(',') { rest.field() } else { None };
+        let (key, value) = field.ok_or_else(|| error_in(text))?;
+        take(key, value).map_err(<serde_json::Error as de::Error>::custom)?;
+        is_first = false;
+    }
+    if rest.0.is_empty() { Ok(()) } else { Err(error_in(text)) }
 }
 
 /// Returns the name in a key from [`read_fields`].
-pub fn name_in(key: &RawValue) -> Cow<'_, str> {
-    unquoted(key.get())
+pub fn name_in(key: &str) -> Cow<'_, str> {
+    unquoted(key)
 }
 
 /// Passes each name and value of a valid object to `take`. Any other kind of JSON has none.
 pub fn each_field<'a>(json: &'a str, mut take: impl FnMut(Cow<'a, str>, &'a str)) {
     if json.starts_with('{') {
-        let _ = read_fields(serde_json::Deserializer::from_str(json), |key, value| {
-            take(name_in(key), value.get());
+        let _ = read_fields(json, |key, value| {
+            take(name_in(key), value);
             Ok(())
         });
     }
@@ -38,24 +52,51 @@ pub fn each_field<'a>(json: &'a str, mut take: impl FnMut(Cow<'a, str>, &'a str)
 
 /// Returns the items of a valid list. Any other kind of JSON has none.
 pub fn items(json: &str) -> impl Iterator<Item = &str> {
-    let mut rest = json.strip_prefix('[').unwrap_or_default();
+    let mut rest = Rest(json.strip_prefix('[').unwrap_or_default());
     std::iter::from_fn(move || {
-        rest = rest.trim_start_matches([',', ' ', '\t', '\r', '\n']);
-        if rest.starts_with(']') {
-            return None;
-        }
-        let item = <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(rest)).ok()?;
-        rest = rest.get(item.get().len()..)?;
-        Some(item.get())
+        rest.skip(',');
+        if rest.0.starts_with(']') { None } else { rest.value() }
     })
 }
 
-struct EachField<F>(F);
+/// The text that has yet to be read.
+struct Rest<'a>(&'a str);
 
-impl<'a, F> Visitor<'a> for EachField<F>
-where
-    F: FnMut(&'a RawValue, &'a RawValue) -> Result<(), String>,
-{
+impl<'a> Rest<'a> {
+    /// Skips white space, and then `sign` and more white space if `sign` comes next.
+    fn skip(&mut self, sign: char) -> bool {
+        self.0 = self.0.trim_start_matches(WHITESPACE);
+        let Some(rest) = self.0.strip_prefix(sign) else { return false };
+        self.0 = rest.trim_start_matches(WHITESPACE);
+        true
+    }
+
+    /// Takes the value at the start, unless it is invalid.
+    fn value(&mut self) -> Option<&'a str> {
+        let mut values = serde_json::Deserializer::from_str(self.0).into_iter::<IgnoredAny>();
+        values.next()?.ok()?;
+        let (value, rest) = self.0.split_at_checked(values.byte_offset())?;
+        self.0 = rest;
+        Some(value)
+    }
+
+    /// Takes a key and its value, unless they are invalid.
+    fn field(&mut self) -> Option<(&'a str, &'a str)> {
+        let key = self.value().filter(|key| key.starts_with('"'))?;
+        if self.skip(':') { Some((key, self.value()?)) } else { None }
+    }
+}
+
+/// Has the parser explain why text isn't an object, so that the error has the right position.
+fn error_in(text: &str) -> serde_json::Error {
+    let mut reader = serde_json::Deserializer::from_str(text);
+    let read = reader.deserialize_any(AnyObject).and_then(|()| reader.end());
+    read.err().unwrap_or_else(|| de::Error::custom("expected an object"))
+}
+
+struct AnyObject;
+
+impl<'a> Visitor<'a> for AnyObject {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -67,10 +108,43 @@ where
         Err(E::invalid_type(de::Unexpected::Other("string"), &self))
     }
 
-    fn visit_map<A: MapAccess<'a>>(mut self, mut object: A) -> Result<(), A::Error> {
-        while let Some((key, value)) = object.next_entry()? {
-            self.0(key, value).map_err(de::Error::custom)?;
-        }
+    fn visit_map<A: MapAccess<'a>>(self, mut object: A) -> Result<(), A::Error> {
+        while object.next_entry::<&RawValue, IgnoredAny>()?.is_some() {}
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RESERVED: &str = r#"{"$serde_json::private::RawValue":"["}"#;
+
+    #[test]
+    fn parts_may_have_the_reserved_key() {
+        let list = format!("[ {RESERVED} ,\n1 ]");
+        assert_eq!(Vec::from_iter(items(&list)), [RESERVED, "1"]);
+        let object = format!(r#"{{ "a" : {RESERVED} , "\u0062":{list}}}"#);
+        let mut fields = Vec::new();
+        each_field(&object, |name, value| fields.push((name, value)));
+        assert_eq!(fields, [("a".into(), RESERVED), ("b".into(), &*list)]);
+    }
+
+    #[test]
+    fn only_a_valid_object_is_accepted() {
+        let valid = r#" {"a":1, "b" :[true,{}],"":"\"}","c":null} "#;
+        let mut texts = vec![valid.to_owned(), "{}".to_owned(), "[]".to_owned()];
+        for at in 0..valid.len() {
+            let (before, after) = valid.split_at(at);
+            texts.push(before.to_owned());
+            for sign in ["", ",", ":", "{", "}", "]", "\"", "1", "x", " ", "\u{c}"] {
+                texts.push(format!("{before}{sign}{after}"));
+                texts.push(format!("{before}{sign}{}", &after[1..]));
+            }
+        }
+        for text in texts {
+            let parsed = serde_json::from_str::<serde_json::Map<_, _>>(&text);
+            assert_eq!(read_fields(&text, |_, _| Ok(())).is_ok(), parsed.is_ok(), "{text}");
+        }
     }
 }

@@ -2,12 +2,10 @@
 //!
 //! The CLI is built for size, where iterator adapters aren't inlined, so these are plain loops.
 
+use grapevine_cluster::support::RESERVED_KEY;
+
 use crate::json::keys::unquoted;
 
-/// serde_json reparses the string under this key as JSON, which can contain the key again, with no
-/// depth limit. A 4 MB line could overflow the stack and crash the process, so we reject the key in
-/// all input.
-pub(crate) const RESERVED_KEY: &str = "$serde_json::private::RawValue";
 /// The deepest nesting that serde_json accepts.
 const MAX_DEPTH: usize = 127;
 /// Every number of up to this many characters, without an exponent, survives parsing.

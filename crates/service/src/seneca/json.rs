@@ -41,9 +41,10 @@ pub(crate) fn parsed_bytes<T: DeserializeOwned>(text: &str) -> usize {
 mod tests {
     use std::borrow::Cow;
 
+    use grapevine_cluster::support::RESERVED_KEY;
+
     use super::*;
     use crate::fields::Fields;
-    use crate::json::tokens::RESERVED_KEY;
     use crate::json::{check, replace_lone_surrogates};
     use crate::message::Message;
     use crate::pattern::compare::Compared;

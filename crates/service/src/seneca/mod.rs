@@ -10,12 +10,11 @@ use std::time::Duration;
 use grapevine_cluster::{Name, PeerAddr};
 use serde::de::IgnoredAny;
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 use crate::context::Metadata;
 use crate::error::{ActError, code};
 use crate::fields::Fields;
-use crate::json::problem;
+use crate::json::{items, problem};
 use crate::message::{Message, checked_pattern_keys};
 use crate::net::budget::MemoryBudget;
 use crate::pattern::Pattern;
@@ -511,11 +510,7 @@ pub(crate) fn read_outcomes<'a>(
     if !result.starts_with('[') || list_len(result) > MAX_OUTCOMES {
         return Err(format!("it is not a list of up to {MAX_OUTCOMES} answers"));
     }
-    let items: Vec<&RawValue> = serde_json::from_str(result).map_err(|error| problem(&error))?;
-    items
-        .into_iter()
-        .map(|item| Ok(outcome_in(&Fields::read_unchecked(item.get())?, budget)))
-        .collect()
+    items(result).map(|item| Ok(outcome_in(&Fields::read_unchecked(item)?, budget))).collect()
 }
 
 fn outcome_in<'a>(response: &Fields<'a>, budget: &Arc<MemoryBudget>) -> Result<&'a str, WireError> {

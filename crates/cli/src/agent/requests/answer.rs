@@ -7,21 +7,21 @@ use grapevine_cluster::{Error, MemberFilter, Name, Node, PeerAddr, SetOptions};
 use grapevine_embed::{Filter, value_for};
 use grapevine_service::{self as service, ActError, ServiceInfo};
 use serde::Deserialize;
-use serde_json::value::RawValue;
 
 use crate::agent::requests::joining::{Query, WhileJoining, wait_time};
 use crate::agent::requests::waits::{MAX_WAIT, Outcome};
 use crate::agent::running::Agent;
 use crate::agent::state::ledger::Kind;
 use crate::agent::state::quota::Client;
+use crate::json_text;
 use crate::protocol::services::ServiceLine;
-use crate::protocol::{FEATURES, Fields, MemberLine, Reply, ReplyError, fields_of};
+use crate::protocol::{FEATURES, Fields, Json, MemberLine, Reply, ReplyError, fields_of};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Set {
     key: String,
-    pub value: Box<RawValue>,
+    pub value: Json,
     ttl_ms: Option<u64>,
     #[serde(default)]
     restorable: bool,
@@ -31,13 +31,13 @@ pub struct Set {
 #[serde(deny_unknown_fields)]
 pub struct Announce {
     key: String,
-    pub value: Box<RawValue>,
+    pub value: Json,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Update {
-    set: BTreeMap<String, Box<RawValue>>,
+    set: BTreeMap<String, Json>,
     delete: Vec<String>,
     restorable: bool,
 }
@@ -131,6 +131,17 @@ pub struct Services {}
 
 /// The default timeout of `ping`.
 const PING_WAIT: Duration = Duration::from_secs(2);
+
+impl Update {
+    pub fn parse(name: &str, fields: Fields<'_>) -> Result<Update, ReplyError> {
+        let set = fields.get("set").copied().unwrap_or_default();
+        let mut update: Update = fields_of(name, fields)?;
+        for (key, text) in json_text::fields(set) {
+            update.set.insert(key, Json(text.to_owned()));
+        }
+        Ok(update)
+    }
+}
 
 impl Query for Get {
     fn while_joining(&self, node: &Node) -> WhileJoining {
@@ -248,7 +259,7 @@ pub fn set(
     client: Client,
     Set { key, value, ttl_ms, restorable }: Set,
 ) -> Result<Reply, ReplyError> {
-    let value = value_for(&agent.node, value.get())?;
+    let value = value_for(&agent.node, &value.0)?;
     let ttl = ttl_ms.map(Duration::from_millis);
     let kind = if restorable { Kind::Set } else { Kind::Final };
     let write = |node: &Node| node.set_with(&key, value, SetOptions::new().ttl(ttl));
@@ -261,7 +272,7 @@ pub fn announce(
     client: Client,
     Announce { key, value }: Announce,
 ) -> Result<Reply, ReplyError> {
-    let value = value_for(&agent.node, value.get())?;
+    let value = value_for(&agent.node, &value.0)?;
     agent.own_keys.lock().announce(&agent.quotas.held_bytes, client, &key, value)
 }
 
@@ -271,7 +282,7 @@ pub fn update(
     Update { set, delete, restorable }: Update,
 ) -> Result<Reply, ReplyError> {
     let values =
-        set.iter().map(|(key, value)| Ok((&**key, Some(value_for(&agent.node, value.get())?))));
+        set.iter().map(|(key, value)| Ok((&**key, Some(value_for(&agent.node, &value.0)?))));
     let values: Vec<_> = values.collect::<Result<_, Error>>()?;
     let changes = delete.iter().map(|key| (&**key, None)).chain(values).collect();
     let kind = if restorable { Kind::Set } else { Kind::Final };

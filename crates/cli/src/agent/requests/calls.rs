@@ -6,7 +6,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use grapevine_cluster::{Error, Health};
 use grapevine_service::{self as service, ActError, CallMessage, CallOptions, Context};
 use serde::Deserialize;
-use serde_json::value::RawValue;
 
 use crate::agent::running::Agent;
 use crate::agent::state::resume::SETTLE_TIME;
@@ -52,10 +51,13 @@ impl Act {
         let Deadline { deadline_ms } =
             fields_of(request, options.remove_entry("deadline_ms").into_iter().collect())?;
         if let Some(custom) = options.get("custom") {
-            service::json::check_exact(custom.get()).map_err(ActError::invalid_message)?;
+            service::json::check_exact(custom).map_err(ActError::invalid_message)?;
         }
-        let options =
-            CallOptions::with_routing(options).map_err(|error| bad_fields(request, &error))?;
+        let raw = options.into_iter().map(|(name, json)| Ok((name, serde_json::from_str(json)?)));
+        let options = raw
+            .collect::<serde_json::Result<_>>()
+            .and_then(CallOptions::with_routing)
+            .map_err(|error| bad_fields(request, &error))?;
         let deadline = deadline_ms.map(Duration::from_millis);
         Ok(Act { kind, message, options, deadline, context: None, is_resumed: false })
     }
@@ -183,9 +185,9 @@ pub fn take_message(request: &str, fields: &mut Fields<'_>) -> Result<CallMessag
     let message = fields.remove("message");
     let message =
         message.ok_or_else(|| bad_fields(request, &serde::de::Error::missing_field("message")))?;
-    let data = fields.remove("data").map(RawValue::get).filter(|data| *data != "null");
-    let pattern = json_text::string(message.get());
-    Ok(service::message(pattern.as_deref().unwrap_or(message.get()), data)?)
+    let data = fields.remove("data").filter(|data| *data != "null");
+    let pattern = json_text::string(message);
+    Ok(service::message(pattern.as_deref().unwrap_or(message), data)?)
 }
 
 /// Keeps a handler from waiting for the next agent while this one is waiting for the handler.

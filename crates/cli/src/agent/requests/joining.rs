@@ -116,8 +116,8 @@ fn take_field<T: FromStr>(
     field: &str,
     expected: &str,
 ) -> Result<Option<T>, ReplyError> {
-    let value = fields.remove(field).filter(|value| value.get() != "null");
-    let parsed = value.map(|value| value.get().parse()).transpose();
+    let value = fields.remove(field).filter(|value| *value != "null");
+    let parsed = value.map(str::parse).transpose();
     parsed.map_err(|_| {
         ReplyError::new("bad_request", format!("{name}: `{field}` must be {expected}"))
     })

@@ -4,7 +4,6 @@
 use grapevine_cluster::keyring::{Encryption, KeyId, Keyring, SecretKey};
 use grapevine_cluster::{Error, Node};
 use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
 use zeroize::Zeroizing;
 
 use crate::agent::requests::joining::{Query, WhileJoining};
@@ -82,7 +81,7 @@ fn bad(name: &str, problem: &str) -> ReplyError {
     ReplyError::new("bad_request", format!("{name}: {problem}"))
 }
 
-fn take<'a>(name: &str, fields: &mut Fields<'a>, field: &str) -> Result<&'a RawValue, ReplyError> {
+fn take<'a>(name: &str, fields: &mut Fields<'a>, field: &str) -> Result<&'a str, ReplyError> {
     fields.remove(field).ok_or_else(|| bad(name, &format!("missing field `{field}`")))
 }
 
@@ -96,22 +95,22 @@ fn only_force(name: &str, mut fields: Fields<'_>) -> Result<bool, ReplyError> {
 }
 
 /// Reads a string, which may contain a misplaced encryption key.
-fn text(value: &RawValue) -> Option<Zeroizing<String>> {
-    serde_json::from_str(value.get()).ok()
+fn text(value: &str) -> Option<Zeroizing<String>> {
+    serde_json::from_str(value).ok()
 }
 
 /// Reads a non-string value. Strings are rejected up front, because the parser would copy them into
 /// its error without erasing the copy.
-fn other_than_text<T: DeserializeOwned>(value: &RawValue) -> Option<T> {
-    serde_json::from_str(Some(value.get()).filter(|json| !json.starts_with('"'))?).ok()
+fn other_than_text<T: DeserializeOwned>(value: &str) -> Option<T> {
+    serde_json::from_str(Some(value).filter(|json| !json.starts_with('"'))?).ok()
 }
 
-fn key_id(name: &str, value: &RawValue) -> Result<KeyId, ReplyError> {
+fn key_id(name: &str, value: &str) -> Result<KeyId, ReplyError> {
     let id = text(value).and_then(|id| id.parse().ok());
     id.ok_or_else(|| bad(name, "`key_id` must be eight hexadecimal digits, like 0a1b2c3d"))
 }
 
-fn secret_keys(name: &str, value: &RawValue) -> Result<Vec<SecretKey>, ReplyError> {
+fn secret_keys(name: &str, value: &str) -> Result<Vec<SecretKey>, ReplyError> {
     let texts: Option<Vec<Zeroizing<String>>> = other_than_text(value);
     let texts = texts
         .filter(|texts| !texts.is_empty())

@@ -69,7 +69,7 @@ pub struct Withdraw {
 pub struct CallReply {
     call: u64,
     #[serde(default)]
-    pub result: Option<Box<RawValue>>,
+    result: Option<Box<RawValue>>,
     error: Option<ErrorFields>,
 }
 

@@ -17,7 +17,7 @@ use crate::agent::requests::{answer, offers, routes, shared, size, streams, with
 use crate::agent::state::key_file::Change;
 use crate::agent::state::{own_keys, resume};
 use crate::lines::Line;
-use crate::protocol::{Fields, NoFields, ReplyError, fields_of};
+use crate::protocol::{Fields, Json, NoFields, ReplyError, bad_fields, fields_of};
 
 /// No request has half as many fields.
 const MAX_FIELDS: usize = 64;
@@ -140,11 +140,9 @@ impl Request {
         }
         Ok(match kind {
             Kind::Set => {
-                Request::Set(with_text(name, fields, "value", |it: &mut answer::Set, text| {
-                    it.value = text
-                })?)
+                Request::Set(with_value(name, fields, |it: &mut answer::Set| &mut it.value)?)
             }
-            Kind::Update => Request::Update(fields_of(name, fields)?),
+            Kind::Update => Request::Update(answer::Update::parse(name, fields)?),
             Kind::Delete => Request::Delete(fields_of(name, fields)?),
             Kind::Get => Request::Get(WhenJoined::parse(name, fields)?),
             Kind::Find => Request::Find(WhenJoined::parse_with(name, fields, answer::Find::parse)?),
@@ -173,27 +171,18 @@ impl Request {
             Kind::WaitFor => Request::WaitFor(fields_of(name, fields)?),
             Kind::Serve => Request::Serve(fields_of(name, fields)?),
             Kind::Withdraw => Request::Withdraw(fields_of(name, fields)?),
-            Kind::Reply => Request::Reply(with_text(
-                name,
-                fields,
-                "result",
-                |it: &mut offers::CallReply, text| it.result = Some(text),
-            )?),
-            Kind::Announce => Request::Announce(with_text(
-                name,
-                fields,
-                "value",
-                |it: &mut answer::Announce, text| it.value = text,
-            )?),
+            Kind::Reply => Request::Reply(fields_of(name, fields)?),
+            Kind::Announce => {
+                Request::Announce(with_value(name, fields, |it: &mut answer::Announce| {
+                    &mut it.value
+                })?)
+            }
             Kind::Resume => Request::Resume(fields_of(name, fields)?),
-            Kind::Restore => Request::Restore(fields_of(name, fields)?),
-            Kind::Known => Request::Known(fields_of(name, fields)?),
-            Kind::SharedSet => Request::SharedSet(with_text(
-                name,
-                fields,
-                "value",
-                |it: &mut shared::Set, text| it.value = text,
-            )?),
+            Kind::Restore => Request::Restore(own_keys::Restore::parse(name, fields)?),
+            Kind::Known => Request::Known(resume::Known::parse(name, fields)?),
+            Kind::SharedSet => {
+                Request::SharedSet(with_value(name, fields, |it: &mut shared::Set| &mut it.value)?)
+            }
             Kind::SharedDelete => Request::SharedDelete(fields_of(name, fields)?),
             Kind::SharedGet => Request::SharedGet(WhenJoined::parse(name, fields)?),
             Kind::SharedList => Request::SharedList(WhenJoined::parse(name, fields)?),
@@ -208,12 +197,11 @@ impl Request {
             }
             Kind::SharedWithheldKeep => Request::SharedWithheldKeep(fields_of(name, fields)?),
             Kind::SharedWithheldDrop => Request::SharedWithheldDrop(fields_of(name, fields)?),
-            Kind::Publish => Request::Publish(with_text(
-                name,
-                fields,
-                "value",
-                |it: &mut shared::Publish, text| it.value = text,
-            )?),
+            Kind::Publish => {
+                Request::Publish(with_value(name, fields, |it: &mut shared::Publish| {
+                    &mut it.value
+                })?)
+            }
             Kind::Subscribe => Request::Subscribe(fields_of(name, fields)?),
             Kind::Forget => Request::Forget(WhenJoined::parse(name, fields)?),
             Kind::Keyring => {
@@ -269,16 +257,23 @@ impl RequestLine {
 
 impl<'a> Unparsed<'a> {
     fn of(mut fields: Fields<'a>) -> Unparsed<'a> {
-        let id = fields.remove("id").map(RawValue::to_owned).unwrap_or_default();
+        let id = serde_json::from_str::<Box<RawValue>>(fields.remove("id").unwrap_or("null"));
         let name: Result<String, _> = match fields.remove("do") {
-            Some(name) => serde_json::from_str(name.get()).map_err(|_| bad("`do` is not a string")),
+            Some(name) => serde_json::from_str(name).map_err(|_| bad("`do` is not a string")),
             None => Err(bad(format!("missing field `do`; {}", list_requests()))),
         };
         let is_unnamed = name.is_err();
         let kind = name.and_then(|name| name.parse().map_err(|_| unknown(&name)));
         let may_be_reply = is_unnamed || matches!(kind, Ok(Kind::Reply));
         let call = fields.get("call").filter(|_| may_be_reply);
-        Unparsed { id, kind, replies_to: call.and_then(|call| call.get().parse().ok()), fields }
+        let replies_to = call.and_then(|call| call.parse().ok());
+        match id {
+            Ok(id) => Unparsed { id, kind, replies_to, fields },
+            Err(error) => {
+                let kind = Err(bad_fields("`id`", &error));
+                Unparsed { id: Box::default(), kind, replies_to, fields }
+            }
+        }
     }
 
     fn is_call(&self) -> bool {
@@ -316,7 +311,7 @@ impl<'a> Unparsed<'a> {
             return Err(ReplyError::new(code, text));
         };
         reserve(item_bytes)?;
-        Ok(item_bytes + self.fields.values().map(|value| value.get().len()).sum::<usize>())
+        Ok(item_bytes + self.fields.values().map(|value| value.len()).sum::<usize>())
     }
 
     fn parse(self, bytes: usize) -> RequestLine {
@@ -335,18 +330,15 @@ impl<'a> Unparsed<'a> {
     }
 }
 
-/// Like [`fields_of`], but `put` receives one field as it is, so that large text isn't scanned twice.
-fn with_text<T: DeserializeOwned>(
+/// Like [`fields_of`], for a request with a `value`, which is large enough not to be scanned twice.
+fn with_value<T: DeserializeOwned>(
     name: &str,
     mut fields: Fields<'_>,
-    field: &str,
-    put: fn(&mut T, Box<RawValue>),
+    place: fn(&mut T) -> &mut Json,
 ) -> Result<T, ReplyError> {
-    let text = fields.get_mut(field).map(|text| std::mem::replace(text, RawValue::NULL));
+    let value = fields.get_mut("value").map(|text| std::mem::replace(text, "null"));
     let mut request = fields_of(name, fields)?;
-    if let Some(text) = text.filter(|text| text.get() != "null") {
-        put(&mut request, text.to_owned());
-    }
+    *place(&mut request) = Json(value.unwrap_or_default().to_owned());
     Ok(request)
 }
 
@@ -355,7 +347,7 @@ fn with_text<T: DeserializeOwned>(
 fn is_call_with_cut_text(line: &[u8]) -> bool {
     let Ok(fields) = object(line) else { return false };
     let mut parts = ["message", "data"].into_iter().filter_map(|name| fields.get(name));
-    let is_cut = parts.any(|part| json::has_lone_surrogate(part.get().as_bytes()));
+    let is_cut = parts.any(|part| json::has_lone_surrogate(part.as_bytes()));
     is_cut && !fields.contains_key("at_least") && Unparsed::of(fields).is_call()
 }
 
@@ -375,36 +367,42 @@ fn first_fields(start: &[u8]) -> Fields<'_> {
     // A number at the end may have been cut off.
     let is_in_number = |byte: &u8| byte.is_ascii_digit() || b"+-.eE".contains(byte);
     let end = start.iter().rposition(|byte| !is_in_number(byte)).map_or(0, |last| last + 1);
-    read_fields(&start[..end]).0
+    read_fields(valid_start(&start[..end])).0
 }
 
 fn object(bytes: &[u8]) -> Result<Fields<'_>, ReplyError> {
     let no_object = |why: &dyn Display| bad(format!("the line is not a JSON object: {why}"));
-    match read_fields(bytes) {
+    let text = str::from_utf8(bytes).map_err(|error| no_object(&error))?;
+    match read_fields(text) {
         (fields, Ok(())) => Ok(fields),
         (fields, _) if fields.len() > MAX_FIELDS => {
             Err(bad(format!("the line has over {MAX_FIELDS} fields; remove the unknown ones")))
         }
-        _ if is_string(bytes) => Err(no_object(&"it is a string")),
+        _ if is_string(text) => Err(no_object(&"it is a string")),
         (_, Err(error)) if error.is_data() => Err(no_object(&"it is another type")),
         (_, Err(error)) => Err(no_object(&error)),
     }
 }
 
 /// Collects the fields of an object up to the first error, or until there are too many.
-fn read_fields(bytes: &[u8]) -> (Fields<'_>, serde_json::Result<()>) {
+fn read_fields(text: &str) -> (Fields<'_>, serde_json::Result<()>) {
     let mut fields = Fields::new();
     // The parser would keep a copy of a string, which may be an encryption key.
-    let bytes = if is_string(bytes) { &[] } else { bytes };
-    let read = json::read_fields(serde_json::Deserializer::from_slice(bytes), |key, value| {
+    let text = if is_string(text) { "" } else { text };
+    let read = json::read_fields(text, |key, value| {
         fields.insert(json::name_in(key).into_owned(), value);
         if fields.len() > MAX_FIELDS { Err("too many fields".to_owned()) } else { Ok(()) }
     });
     (fields, read)
 }
 
-fn is_string(bytes: &[u8]) -> bool {
-    bytes.trim_ascii_start().starts_with(b"\"")
+/// Returns the text before the first byte that isn't valid UTF-8.
+fn valid_start(bytes: &[u8]) -> &str {
+    bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid())
+}
+
+fn is_string(text: &str) -> bool {
+    text.trim_ascii_start().starts_with('"')
 }
 
 fn bad(text: impl Into<String>) -> ReplyError {

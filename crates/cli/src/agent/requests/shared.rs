@@ -11,7 +11,6 @@ use grapevine_cluster::support::is_route;
 use grapevine_cluster::{Error, SetOptions, SharedEdit, SharedKeys, SharedWrite, Topic, Value};
 use grapevine_embed::value_for;
 use serde::Deserialize;
-use serde_json::value::RawValue;
 
 use crate::agent::requests::import::Import;
 use crate::agent::requests::joining::{WhenJoined, check_deadline, time_until, wait_time};
@@ -22,7 +21,7 @@ use crate::agent::running::Agent;
 use crate::agent::state::quota::Client;
 use crate::agent::state::write_log::Lifetime;
 use crate::protocol::shared::Exported;
-use crate::protocol::{Fields, Reply, ReplyError};
+use crate::protocol::{Fields, Json, Reply, ReplyError};
 
 const BACKUP_ADVICE: &str = "make the backup on another host or, if this is the last one, pass \
     --allow-stale (on the line protocol, `\"backup\": false`)";
@@ -83,7 +82,7 @@ enum Progress {
 #[serde(deny_unknown_fields)]
 pub struct Set {
     key: String,
-    pub value: Box<RawValue>,
+    pub value: Json,
     ttl_ms: Option<u64>,
     if_version: Option<String>,
     if_absent: Option<bool>,
@@ -128,7 +127,7 @@ pub struct Export {
 #[serde(deny_unknown_fields)]
 pub struct Publish {
     topic: String,
-    pub value: Box<RawValue>,
+    pub value: Json,
     timeout_ms: Option<u64>,
 }
 
@@ -141,7 +140,7 @@ impl Task {
             let text = "shared_set: send `if_version` or `if_absent`, not both";
             return Err(ReplyError::new("bad_request", text));
         }
-        let value = value_for(&agent.node, value.get())?;
+        let value = value_for(&agent.node, &value.0)?;
         let terms = Terms { by, if_version, if_absent, note, deadline_ms };
         let operation =
             Operation::Set { key, value, ttl: ttl_ms.map(Duration::from_millis), terms };
@@ -195,7 +194,7 @@ impl Task {
 
     pub fn publish(agent: &Agent, publish: Publish) -> Result<Task, ReplyError> {
         let topic = agent.node.topic(&publish.topic)?;
-        let value = value_for(&agent.node, publish.value.get())?;
+        let value = value_for(&agent.node, &publish.value.0)?;
         Ok(Task::new(Operation::Publish { topic, value }, publish.timeout_ms))
     }
 
@@ -340,7 +339,7 @@ impl Terms {
 /// Other optional fields may be null, but a null version usually comes from a missing entry, and
 /// would leave the write without any condition.
 pub fn check_version_is_not_null(name: &str, fields: &Fields<'_>) -> Result<(), ReplyError> {
-    let is = |field: &str, json: &str| fields.get(field).is_some_and(|it| it.get() == json);
+    let is = |field: &str, json: &str| fields.get(field).is_some_and(|it| *it == json);
     if is("if_version", "null") && !is("if_absent", "true") {
         let text = format!(
             "{name}: `if_version` must be a shared entry's version, not null; for a key that \

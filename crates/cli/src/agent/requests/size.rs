@@ -16,8 +16,8 @@ pub fn item_bytes(fields: &Fields<'_>) -> Option<usize> {
     let mut items = 0;
     for (name, value) in fields {
         let levels = parsed_levels(name);
-        if levels > 0 && value.get().starts_with(['[', '{']) {
-            let mut reader = serde_json::Deserializer::from_str(value.get());
+        if levels > 0 && value.starts_with(['[', '{']) {
+            let mut reader = serde_json::Deserializer::from_str(value);
             // The request's own parser stops at the same error, and reports it.
             let _ = Counter { items: &mut items, levels }.deserialize(&mut reader);
         }

@@ -16,16 +16,16 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use grapevine_cluster::support::MAX_KEY_BYTES;
+use grapevine_cluster::support::{MAX_KEY_BYTES, value_limit};
 use grapevine_cluster::{Error, Node, SetOptions, Value};
-use grapevine_embed::value_for;
+use grapevine_embed::stored_value;
 use grapevine_service::Drained;
 use serde::Deserialize;
-use serde_json::value::RawValue;
 
 use crate::agent::state::ledger::{Kind, Ledger, Verdict};
 use crate::agent::state::quota::{Client, Quota, Share};
-use crate::protocol::{FailedKey, Reply, ReplyError, SERVICE_PREFIX};
+use crate::json_text;
+use crate::protocol::{FailedKey, Fields, Json, Reply, ReplyError, SERVICE_PREFIX, fields_of};
 
 /// An estimate of the memory that an announcement takes besides its key and value.
 const OVERHEAD_BYTES: usize = 256;
@@ -104,11 +104,22 @@ pub struct Restore {
 #[serde(deny_unknown_fields)]
 struct Restored {
     key: String,
-    value: Box<RawValue>,
+    value: Json,
     stamp: u64,
     ttl_ms: Option<u64>,
     #[serde(default)]
     announced: bool,
+}
+
+impl Restore {
+    pub fn parse(name: &str, fields: Fields<'_>) -> Result<Restore, ReplyError> {
+        let texts = json_text::items(fields.get("entries").copied().unwrap_or_default());
+        let mut restore: Restore = fields_of(name, fields)?;
+        for (entry, text) in restore.entries.iter_mut().zip(texts) {
+            entry.value = Json(json_text::field(text, "value").unwrap_or_default().to_owned());
+        }
+        Ok(restore)
+    }
 }
 
 impl OwnKeys {
@@ -252,8 +263,7 @@ impl OwnKeys {
         let mut failed = Vec::new();
         let mut dropped = Vec::new();
         for entry in entries.iter().filter(|entry| entry.ttl_ms != Some(0)) {
-            let value =
-                value_for(&self.node, entry.value.get()).ok().filter(|_| entry.ttl_ms.is_none());
+            let value = self.restored(&entry.value).ok().filter(|_| entry.ttl_ms.is_none());
             let verdict = self.ledger.check(&entry.key, entry.kind(), entry.stamp, value.as_ref());
             let problem = match verdict {
                 Verdict::Superseded if entry.announced => Some(superseded()),
@@ -350,6 +360,11 @@ impl OwnKeys {
         if self.is_closed { Err(Error::Stopped) } else { Ok(()) }
     }
 
+    /// Encodes a value that an earlier agent has accepted.
+    fn restored(&self, json: &Json) -> Result<Value, Error> {
+        stored_value(&json.0, value_limit(&self.node))
+    }
+
     /// Repeats one `announce`, `set` or `update`.
     fn repeat(
         &mut self,
@@ -359,7 +374,7 @@ impl OwnKeys {
     ) -> Result<(), ReplyError> {
         match entries {
             [Restored { key, value, stamp, ttl_ms: None, announced: true }] => {
-                let value = value_for(&self.node, value.get())?;
+                let value = self.restored(value)?;
                 let memory = memory.take(client, announcement_bytes(key, &value))?;
                 let mut others = self.announcements.get(key).into_iter().flatten();
                 let is_latest = others.all(|other| other.stamp <= *stamp);
@@ -370,12 +385,11 @@ impl OwnKeys {
             }
             [Restored { key, value, ttl_ms, announced: false, .. }] => {
                 let options = SetOptions::new().ttl(ttl_ms.map(Duration::from_millis));
-                self.node.set_with(key, value_for(&self.node, value.get())?, options)?;
+                self.node.set_with(key, self.restored(value)?, options)?;
             }
             _ if entries.iter().all(|entry| !entry.announced && entry.ttl_ms.is_none()) => {
-                let changes = entries
-                    .iter()
-                    .map(|it| Ok((&*it.key, Some(value_for(&self.node, it.value.get())?))));
+                let changes =
+                    entries.iter().map(|it| Ok((&*it.key, Some(self.restored(&it.value)?))));
                 self.node.update(changes.collect::<Result<_, Error>>()?)?;
             }
             _ => {

@@ -12,13 +12,12 @@ use grapevine_cluster::{Change, Entry, SharedEntry, SharedKeys, Watch};
 use grapevine_embed::unix_milliseconds;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 use serde_json::{Number, json};
 
 use crate::agent::state::quota::Share;
 use crate::json_text::{self, Object};
 use crate::plain::printable_json;
-use crate::protocol::{ReplyError, line};
+use crate::protocol::{Fields, Json, ReplyError, fields_of, line};
 
 /// For this long after startup, keys wait for their clients to restore them, and calls on resumed
 /// connections wait for their action to be offered.
@@ -36,7 +35,7 @@ pub struct Resume {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Known {
-    entries: Vec<Box<RawValue>>,
+    entries: Vec<Json>,
 }
 
 /// The entries that an earlier agent reported to a client, by peer and key.
@@ -100,9 +99,16 @@ impl Watched for SharedEntry {
 }
 
 impl Known {
+    pub fn parse(name: &str, fields: Fields<'_>) -> Result<Known, ReplyError> {
+        let texts = json_text::items(fields.get("entries").copied().unwrap_or_default());
+        let mut known: Known = fields_of(name, fields)?;
+        known.entries = texts.map(|text| Json(text.to_owned())).collect();
+        Ok(known)
+    }
+
     /// Estimates the memory that the entries take in a [`KnownView`].
     pub fn bytes(&self) -> usize {
-        self.entries.iter().map(|entry| entry.get().len() + 256).sum::<usize>() + 256
+        self.entries.iter().map(|entry| entry.0.len() + 256).sum::<usize>() + 256
     }
 }
 
@@ -121,7 +127,7 @@ impl KnownView {
         self.memory.push(memory);
         self.pool = pool.clone();
         for entry in known.entries {
-            let Some((place, entry)) = pool.intern(entry.get()) else {
+            let Some((place, entry)) = pool.intern(&entry.0) else {
                 let text = "known: each entry must be an object with a `key`, and a `peer` unless \
                             the key is shared";
                 return Err(ReplyError::new("bad_request", text));

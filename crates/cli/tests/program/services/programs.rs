@@ -73,21 +73,19 @@ fn program_answers_calls() {
     }
 }
 
-/// They may contain serde_json's special names.
+/// They may contain serde_json's special name for numbers.
 #[test]
 fn error_details_are_unchanged() {
     let agent = Agent::start(&[]);
     let (mut program, mut talk) = (agent.connect(), agent.connect());
     serve(&mut program, "a:1");
-    for name in ["RawValue", "Number"] {
-        talk.send("{\"id\":1,\"do\":\"act\",\"message\":\"a:1\"}\n");
-        let (number, _) = next_call(&mut program);
-        let details = format!(r#"{{"z":{{"$serde_json::private::{name}":"1"}}}}"#);
-        let error = format!(r#"{{"code":"x","message":"y","details":{details}}}"#);
-        program.send(format!("{{\"do\":\"reply\",\"call\":{number},\"error\":{error}}}\n"));
-        assert_eq!(program.raw_line(), "{\"id\":null,\"ok\":true}\n");
-        assert_eq!(talk.raw_line(), format!("{{\"id\":1,\"error\":{error}}}\n"));
-    }
+    talk.send("{\"id\":1,\"do\":\"act\",\"message\":\"a:1\"}\n");
+    let (number, _) = next_call(&mut program);
+    let details = r#"{"z":{"$serde_json::private::Number":"1"}}"#;
+    let error = format!(r#"{{"code":"x","message":"y","details":{details}}}"#);
+    program.send(format!("{{\"do\":\"reply\",\"call\":{number},\"error\":{error}}}\n"));
+    assert_eq!(program.raw_line(), "{\"id\":null,\"ok\":true}\n");
+    assert_eq!(talk.raw_line(), format!("{{\"id\":1,\"error\":{error}}}\n"));
 }
 
 /// The worker receives the error, and so does the caller if the reply names its call.
@@ -96,6 +94,7 @@ fn invalid_replies_are_refused() {
     let agent = Agent::start(&[]);
     let (mut program, mut talk) = (agent.connect(), agent.connect());
     serve(&mut program, "a:1");
+    let reserved = r#"{"$serde_json::private::RawValue":"1"}"#;
     let nested = "[".repeat(200);
     let long = format!("[\"{}\"]", "x".repeat(9 << 20));
     for (field, value, wanted) in [
@@ -105,6 +104,8 @@ fn invalid_replies_are_refused() {
         ("error", "\"text\"", "reply: invalid type"),
         ("error", r#"{"code":"x"}"#, "reply: missing field `message`"),
         ("value", "{}", "reply: unknown field `value`"),
+        ("result", reserved, "reply: the key $serde_json::private::RawValue is reserved"),
+        ("error", &format!(r#"{{"message":"x","details":{reserved}}}"#), "reply: the key $serde"),
         ("result", "[NaN]", "the line is not a JSON object"),
         ("result", &nested, "the line is not a JSON object"),
         ("result", &long, "the line is longer than"),
