@@ -121,7 +121,8 @@ pub fn parse(text: &[u8], now_ms: u64) -> Result<Contents, String> {
         if !keys.insert(&entry.key) {
             return Err(locate("an earlier entry has the same key; remove one of them"));
         }
-        let json = json_text::field(text, "value").unwrap_or_default();
+        let json = json_text::field(text, "value");
+        let json = json.ok_or_else(|| locate("it must be an object with `key` and `value`"))?;
         let msgpack = exact_value(entry, json).map_err(|problem| locate(&problem))?;
         let age_ms = entry.listed_ms.map(|listed_ms| now_ms.saturating_sub(listed_ms));
         let ttl_ms = entry.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(age_ms.unwrap_or(0)));
@@ -202,7 +203,7 @@ mod tests {
             ttl_ms,
             writer: "a".into(),
             written_ms: 1,
-            version: None,
+            version: String::new(),
         };
         let mut text = Vec::new();
         write(vec![entry], LISTED_MS, &mut text).unwrap();

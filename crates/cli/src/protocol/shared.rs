@@ -25,8 +25,9 @@ pub struct ExportedEntry {
     pub ttl_ms: Option<u64>,
     pub writer: String,
     pub written_ms: u64,
-    /// An agent without [`SHARED_EDITS`](super::SHARED_EDITS) sends none.
-    pub version: Option<String>,
+    /// A backup doesn't need it, and `shared export` has to work with any agent.
+    #[serde(default)]
+    pub version: String,
 }
 
 /// An entry in a `shared_import` request.
@@ -69,7 +70,7 @@ impl From<SharedEntry> for ExportedEntry {
             ttl_ms: entry.ttl.map(whole_milliseconds),
             writer: entry.writer.to_string(),
             written_ms: unix_milliseconds(entry.written),
-            version: Some(entry.version),
+            version: entry.version,
         }
     }
 }

@@ -41,13 +41,15 @@ fn every_new_write_is_refused() {
 fn other_fields_with_the_key_are_refused() {
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
-    for fields in [
-        format!(r#""do":"health","id":{JSON}"#),
-        format!(r#""do":"cancel","request":{JSON}"#),
-        format!(r#""do":"act","message":"a:1","custom":{JSON}"#),
-    ] {
+    for fields in
+        [format!(r#""do":"health","id":{JSON}"#), format!(r#""do":"cancel","request":{JSON}"#)]
+    {
         let reply = ask(&mut talk, &fields);
         assert!(reply.contains("bad_request") && reply.contains("is reserved"), "{reply}");
+    }
+    for custom in [JSON, &format!(r#"{{"a":1,"{KEY}":2}}"#)] {
+        let reply = ask(&mut talk, &format!(r#""do":"act","message":"a:1","custom":{custom}"#));
+        assert!(reply.contains("invalid_message") && reply.contains("is reserved"), "{reply}");
     }
 }
 

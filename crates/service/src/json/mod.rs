@@ -87,7 +87,8 @@ pub(crate) fn check_fields(text: &str) -> Result<(), String> {
 
 /// Refuses JSON that is nested too deeply, or has a key that serde_json treats specially. Other
 /// errors are left to the parser.
-pub(crate) fn check(text: &str) -> Result<(), String> {
+#[doc(hidden)]
+pub fn check(text: &str) -> Result<(), String> {
     Shape::of(text).check()
 }
 

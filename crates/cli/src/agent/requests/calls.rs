@@ -51,6 +51,7 @@ impl Act {
         let Deadline { deadline_ms } =
             fields_of(request, options.remove_entry("deadline_ms").into_iter().collect())?;
         if let Some(custom) = options.get("custom") {
+            service::json::check(custom).map_err(ActError::invalid_message)?;
             service::json::check_exact(custom).map_err(ActError::invalid_message)?;
         }
         let raw = options.into_iter().map(|(name, json)| Ok((name, serde_json::from_str(json)?)));

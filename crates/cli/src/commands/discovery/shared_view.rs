@@ -93,9 +93,7 @@ impl SharedView {
                 json!({"key": key, "value": null, "writer": writer, "written_ms": written_ms});
             let mut object = Object::from(fields);
             object.insert("value", &value);
-            if let Some(version) = version {
-                object.insert("version", json_text::quoted(&version));
-            }
+            object.insert("version", json_text::quoted(&version));
             values.insert(key, value);
             objects.push(object.to_string());
         }
