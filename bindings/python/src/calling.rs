@@ -53,7 +53,7 @@ impl Calling {
     }
 
     /// Makes a call to one handler.
-    pub(crate) fn act(&self, call: Begun) -> Result<Task> {
+    pub(crate) fn act(&self, mut call: Begun) -> Result<Task> {
         let (task, promise) = host::Task::promised()?;
         // Once the request is out, the call must not fail for lack of a minder.
         let mut minded = lock(&self.minded);

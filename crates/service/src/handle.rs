@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::actions::{Action, PendingCall, Stance};
-use crate::call::{self, Call, CallOptions, Search};
+use crate::call::{self, Call, CallOptions};
 use crate::client::advertisement::PATTERNS;
 use crate::client::events::{Interest, ServiceEvent, ServiceInfo};
 use crate::cluster;
@@ -21,6 +21,7 @@ use crate::lock::MutexGuard;
 use crate::message::IntoMessage;
 use crate::pattern::{self, IntoPattern, Pattern};
 use crate::routes::{Drained, Routes, WRITE_TIMEOUT};
+use crate::routing::{self, Constraints};
 use crate::runtime::Runtime;
 use crate::seneca::Mode;
 use crate::server::{Connections, Server, ServerKind};
@@ -473,9 +474,10 @@ impl Service {
         let runtime = &self.inner.runtime;
         loop {
             let version = runtime.directory.version();
-            let route = Search::new(runtime).best_route(&message);
+            let candidates = runtime.candidates(None, &message);
+            let decision = routing::choose(&candidates, &message, &Constraints::default());
             let is_canceled = is_canceled();
-            if !is_canceled && route.as_ref().is_some_and(|route| !route.is_absent()) {
+            if !is_canceled && decision.route().is_some() {
                 return Ok(());
             }
             if runtime.directory.is_closed() {

@@ -87,6 +87,21 @@ pub(crate) struct Health {
     ignores_errors: bool,
 }
 
+/// A candidate's [`Health`] at one moment.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Standing {
+    window: Tally,
+    status: Status,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Status {
+    #[default]
+    InService,
+    AwaitsProbe,
+    ProbeDue,
+}
+
 #[derive(Clone, Copy, Default)]
 struct State {
     window: Tally,
@@ -192,12 +207,18 @@ impl Health {
         Some(Decision::Ejected { calls, errors: failures.count_ones() - timeouts, timeouts })
     }
 
-    /// Returns whether the candidate is ejected, and no probe is due.
-    pub(crate) fn awaits_probe(&self, now: Instant) -> bool {
-        self.state.lock().ejection.is_some_and(|ejection| now < ejection.next_probe)
+    pub(crate) fn standing(&self, now: Instant) -> Standing {
+        let state = self.state.lock();
+        let status = match state.ejection {
+            None => Status::InService,
+            Some(ejection) if now < ejection.next_probe => Status::AwaitsProbe,
+            Some(_) => Status::ProbeDue,
+        };
+        Standing { window: state.recent(now), status }
     }
 
     /// Returns whether the candidate can take a call, because it isn't ejected or a probe is due.
+    /// In that case, the call is the probe.
     pub(crate) fn admits(&self, now: Instant) -> bool {
         let mut state = self.state.lock();
         state.ejection.is_none() || state.take_probe(now)
@@ -207,13 +228,25 @@ impl Health {
         self.state.lock().ejection.is_some()
     }
 
-    fn state(&self) -> State {
-        *self.state.lock()
+    fn windows_of_others(&self, all: &[Arc<Health>], now: Instant) -> Vec<Tally> {
+        let others = all.iter().filter(|other| !std::ptr::eq(&***other, self));
+        windows(others.map(|other| other.standing(now)))
+    }
+}
+
+impl Standing {
+    pub(crate) fn is_ejected(self) -> bool {
+        self.status != Status::InService
     }
 
-    fn windows_of_others(&self, all: &[Arc<Health>], now: Instant) -> Vec<Tally> {
-        let others = all.iter().map(Arc::as_ref).filter(|other| !std::ptr::eq(*other, self));
-        windows(others, now)
+    /// Returns whether the candidate is ejected, and no probe is due.
+    pub(crate) fn awaits_probe(self) -> bool {
+        self.status == Status::AwaitsProbe
+    }
+
+    /// Whoever makes that probe has to claim it with [`Health::admits`].
+    pub(crate) fn is_probe_due(self) -> bool {
+        self.status == Status::ProbeDue
     }
 }
 
@@ -221,17 +254,16 @@ impl Health {
 /// worse than the others, or it takes calls to the others to find that out.
 pub(crate) fn prefer<T>(
     candidates: &mut Vec<T>,
-    health: impl Fn(&T) -> &Health,
+    standing: impl Fn(&T) -> Standing,
     is_preferred: impl Fn(&T) -> bool,
-    now: Instant,
 ) {
     if !candidates.iter().any(&is_preferred) {
         return;
     }
-    let preferred = windows(candidates.iter().filter(|it| is_preferred(it)).map(&health), now);
+    let preferred = windows(candidates.iter().filter(|it| is_preferred(it)).map(&standing));
     let is_doubtful = preferred.iter().all(Tally::is_doubtful);
     if is_doubtful {
-        let others = windows(candidates.iter().filter(|it| !is_preferred(it)).map(&health), now);
+        let others = windows(candidates.iter().filter(|it| !is_preferred(it)).map(&standing));
         let theirs = failure_rate(&others);
         let are_all_ejected = preferred.is_empty();
         if are_all_ejected || theirs.calls < COMPARABLE || failure_rate(&preferred).exceeds(theirs)
@@ -244,27 +276,18 @@ pub(crate) fn prefer<T>(
 
 /// Removes the ejected candidates, unless that would leave none. If a candidate is due for a probe,
 /// keeps only that candidate.
-pub(crate) fn remove_ejected<T>(
-    candidates: &mut Vec<T>,
-    health: impl Fn(&T) -> &Health,
-    now: Instant,
-) {
-    if let Some(index) = candidates.iter().position(|it| health(it).state.lock().take_probe(now)) {
+pub(crate) fn remove_ejected<T>(candidates: &mut Vec<T>, standing: impl Fn(&T) -> Standing) {
+    if let Some(index) = candidates.iter().position(|it| standing(it).is_probe_due()) {
         candidates.swap(0, index);
         candidates.truncate(1);
-        return;
-    }
-    // Another thread may eject a candidate at any time, so ask each of them only once.
-    let ejected: Vec<T> = candidates.extract_if(.., |it| health(it).is_ejected()).collect();
-    if candidates.is_empty() {
-        *candidates = ejected;
+    } else if candidates.iter().any(|it| !standing(it).is_ejected()) {
+        candidates.retain(|it| !standing(it).is_ejected());
     }
 }
 
 /// Returns the recent calls of the candidates that are not ejected.
-fn windows<'a>(candidates: impl Iterator<Item = &'a Health>, now: Instant) -> Vec<Tally> {
-    let states = candidates.map(Health::state);
-    states.filter(|state| state.ejection.is_none()).map(|state| state.recent(now)).collect()
+fn windows(candidates: impl Iterator<Item = Standing>) -> Vec<Tally> {
+    candidates.filter(|it| !it.is_ejected()).map(|it| it.window).collect()
 }
 
 fn failure_rate(windows: &[Tally]) -> Rate {

@@ -300,8 +300,8 @@ impl Runtime {
         }
         let best = self.actions.find(pin, &[]).filter(|best| best.pattern == *own)?;
         // The action that the pin used to call keeps its place.
-        let expected = self.directory.expected_for(pin, |expected| expected.by_member);
-        let is_hidden = expected.first().is_some_and(|it| precedence(it, own).is_lt());
+        let expected = self.directory.expected_by_member(pin);
+        let is_hidden = expected.is_some_and(|it| precedence(&it, own).is_lt());
         (!is_hidden || !best.action.kinds().has_ordinary).then_some(pin)
     }
 

@@ -21,7 +21,7 @@ pub struct ServiceLine {
 impl From<ActError> for ReplyError {
     fn from(error: ActError) -> ReplyError {
         let message = match &error {
-            ActError::NotFound { message, details: None, .. } => {
+            ActError::NotFound { message, miss: None, .. } => {
                 format!("no action found for {message}")
             }
             ActError::Failed(failure) => failure.message().to_owned(),

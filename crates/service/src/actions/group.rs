@@ -27,6 +27,10 @@ impl Worker {
         self.queue.worker()
     }
 
+    pub(crate) fn stance(&self) -> Stance {
+        self.stance
+    }
+
     /// Answers a call to all. No other inbox can stand in for this one, so the call waits for room.
     pub(crate) fn handle_for_all(&self, delivery: &mut Delivery<'_>) -> Outcome {
         self.handle(delivery, IfFull::Wait)
@@ -227,11 +231,16 @@ impl Group {
             state = self.state.lock();
         }
         let is_eligible = |worker: &&Worker| worker.stance >= least && !tried.contains(worker);
-        let mut untried: Vec<&Worker> = state.workers.iter().filter(is_eligible).collect();
-        outliers::remove_ejected(&mut untried, |worker| &worker.health, sync::now());
-        let Some(worker) = untried.into_iter().min_by_key(|it| it.queue.len()).cloned() else {
+        let now = sync::now();
+        let untried = state.workers.iter().filter(is_eligible);
+        let mut untried = Vec::from_iter(untried.map(|it| (it, it.health.standing(now))));
+        outliers::remove_ejected(&mut untried, |(_, standing)| *standing);
+        let untried = untried.into_iter().map(|(worker, _)| worker);
+        let Some(worker) = untried.min_by_key(|it| it.queue.len()).cloned() else {
             return Ok(state.draining_of(call.caller).find(is_eligible).cloned());
         };
+        // If it is ejected and a probe is due, this call is the probe.
+        worker.health.admits(now);
         // Move it to the end, so that equally busy inboxes take turns.
         state.remove(&worker.queue);
         state.workers.push(worker.clone());

@@ -3,7 +3,6 @@
 pub(crate) mod group;
 pub(crate) mod queue;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -99,7 +98,7 @@ pub(crate) struct Target {
     pub(crate) pattern: Pattern,
     pub(crate) action: Arc<Action>,
     /// What the action was to the caller when it was found.
-    pub(crate) presence: Presence,
+    presence: Presence,
     /// What an inbox has to be to get the call.
     least: Stance,
     /// For a call to all, the inbox that has to get it.
@@ -226,9 +225,33 @@ impl Target {
         self.presence == Presence::Vacant
     }
 
-    /// Returns the part of the action that is a fallback, if any.
-    pub(crate) fn as_fallback(&self) -> Option<Target> {
-        self.action.kinds().has_fallback.then(|| Target { least: Stance::Fallback, ..self.clone() })
+    pub(crate) fn is_fallback(&self) -> bool {
+        let kinds =
+            self.worker.as_ref().map_or_else(|| self.action.kinds(), |it| it.stance().into());
+        kinds.has_fallback
+    }
+
+    /// Returns the part of the action that is a fallback.
+    pub(crate) fn into_fallback(self) -> Target {
+        Target { least: Stance::Fallback, ..self }
+    }
+
+    /// Handlers, and inboxes without a worker ID, belong to the embedding application.
+    pub(crate) fn worker(&self) -> Option<u64> {
+        self.worker.as_ref()?.id()
+    }
+
+    /// Returns one target for each of the action's inboxes, or a vacant one if it has none.
+    pub(crate) fn by_worker(self) -> Vec<Target> {
+        let Some(workers) = self.action.group().map(|group| group.workers()) else {
+            return vec![self];
+        };
+        if workers.is_empty() {
+            return vec![Target { presence: Presence::Vacant, ..self }];
+        }
+        let served =
+            |worker| Target { presence: Presence::Served, worker: Some(worker), ..self.clone() };
+        workers.into_iter().map(served).collect()
     }
 
     /// Runs the handler, or waits for an inbox to answer. A panic is returned as an error.
@@ -304,58 +327,12 @@ impl Actions {
         targets
     }
 
-    /// Like `matching`, but for a choice among this node's actions alone. Skips the patterns in
-    /// `passed`.
-    pub(crate) fn ranked(
-        &self,
-        caller: Option<u64>,
-        message: &impl Compared,
-        passed: &[Pattern],
-    ) -> impl Iterator<Item = Target> {
-        let targets = self.matching(caller, message);
-        let scope = Scope::new(message, targets.iter().map(|target| &target.pattern));
-        targets
-            .into_iter()
-            .filter(move |it| scope.includes(&it.pattern) && !passed.contains(&it.pattern))
-    }
-
-    /// Finds the best local action for a message, skipping the patterns in `passed`.
+    /// Finds the best local action for a message, skipping the patterns in `passed`. This tells
+    /// what a pin stands for, but doesn't route a call.
     pub(crate) fn find(&self, message: &impl Compared, passed: &[Pattern]) -> Option<Target> {
-        self.ranked(None, message, passed).next()
-    }
-
-    /// Finds the receivers of a call to all: whatever serves each application's most specific
-    /// pattern. Handlers, and inboxes without a worker ID, belong to the embedding application.
-    pub(crate) fn find_all(
-        &self,
-        message: &impl Compared,
-        passed: &[Pattern],
-        is_open: impl Fn(&Pattern) -> bool,
-    ) -> Vec<Target> {
-        let mut targets = Vec::new();
-        let mut best_by_worker = BTreeMap::new();
-        let ranked = self.ranked(None, message, passed);
-        let open = ranked.filter(|target| is_open(&target.pattern));
-        for Target { pattern, action, .. } in open {
-            let workers = match &action.kind {
-                Kind::Handler(..) => vec![None],
-                Kind::Inboxes(group) => group.workers().into_iter().map(Some).collect(),
-            };
-            for worker in workers {
-                let id = worker.as_ref().and_then(Worker::id);
-                if *best_by_worker.entry(id).or_insert_with(|| pattern.clone()) == pattern {
-                    let pattern = pattern.clone();
-                    targets.push(Target {
-                        pattern,
-                        action: action.clone(),
-                        presence: Presence::Served,
-                        least: Stance::Ordinary,
-                        worker,
-                    });
-                }
-            }
-        }
-        targets
+        let targets = self.matching(None, message);
+        let scope = Scope::new(message, targets.iter().map(|target| &target.pattern));
+        targets.into_iter().find(|it| scope.includes(&it.pattern) && !passed.contains(&it.pattern))
     }
 
     /// Whether more than this many actions are in use.

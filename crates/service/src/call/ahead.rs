@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
-use crate::call::attempt::Attempt;
 use crate::call::decode;
+use crate::call::driver::Driver;
 use crate::client::connection::Reply;
 use crate::error::ActError;
 use crate::lock::Oneshot;
@@ -20,27 +20,27 @@ use crate::sync;
 pub struct Begun {
     pub(super) runtime: Arc<Runtime>,
     pub(super) begun: Instant,
-    pub(super) attempt: Result<Attempt, ActError>,
+    pub(super) driver: Result<Driver, ActError>,
 }
 
 impl Begun {
     /// Sends the first request, if that takes no waiting. [`Begun::finish`] has to follow, and only
     /// that notices the deadline.
-    pub fn send_ahead(&self) -> Option<FirstReply> {
-        self.attempt.as_ref().ok()?.send_ahead().map(FirstReply)
+    pub fn send_ahead(&mut self) -> Option<FirstReply> {
+        self.driver.as_mut().ok()?.send_ahead().map(FirstReply)
     }
 
     /// Returns the time until the deadline.
     pub fn time_left(&self) -> Duration {
-        let left = |attempt: &Attempt| attempt.deadline.saturating_duration_since(sync::now());
-        self.attempt.as_ref().map_or(Duration::ZERO, left)
+        let left = |it: &Driver| it.request.deadline.saturating_duration_since(sync::now());
+        self.driver.as_ref().map_or(Duration::ZERO, left)
     }
 
     /// Does the rest of [`Call::send`](crate::Call::send), and has the same errors.
     pub fn finish<R: DeserializeOwned>(self) -> Result<R, ActError> {
-        let Begun { runtime, begun, attempt } = self;
-        let has_fallback = attempt.as_ref().is_ok_and(|attempt| attempt.has_fallback);
-        let result = attempt.and_then(Attempt::make).and_then(|result| decode(&result));
+        let Begun { runtime, begun, driver } = self;
+        let has_fallback = driver.as_ref().is_ok_and(|it| it.request.has_fallback);
+        let result = driver.and_then(Driver::run).and_then(|result| decode(&result));
         if has_fallback && matches!(result, Err(ActError::NotFound { .. })) {
             // The caller's call goes on.
             return result;

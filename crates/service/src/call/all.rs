@@ -1,5 +1,6 @@
 //! Calls to all: every handler in the cluster gets the message.
 
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 
 use grapevine_cluster::{Name, PeerAddr};
@@ -8,15 +9,20 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
-use crate::call::attempt::{Attempt, Tried};
+use crate::call::history::{History, Stop};
+use crate::call::report;
+use crate::call::request::Request;
 use crate::client::provider::Provider;
 use crate::error::{ActError, Failure};
-use crate::fields::Fields;
 use crate::json::{MAX_PORTABLE_DEPTH, is_portable};
-use crate::local::{self, Started};
+use crate::local;
 use crate::lock::Oneshot;
 use crate::logging::log_limited;
-use crate::seneca::{self, Outcome};
+use crate::pattern::Pattern;
+use crate::routing::{self, Constraints, Destination, Mark};
+use crate::seneca::{self, Choice, Outcome};
+use crate::snapshot::Candidates;
+use crate::sync;
 use crate::threads;
 
 /// One handler's answer to a [call to all](crate::Call::act_all).
@@ -58,25 +64,16 @@ impl<R: Serialize> Serialize for Answer<R> {
 }
 
 /// Sends the message to every handler at the same time, and waits for all of them.
-pub(super) fn gather(attempt: Attempt) -> Result<Vec<Answer<String>>, ActError> {
-    if attempt.shard.is_some() || attempt.to.is_some() {
+pub(super) fn gather(request: Request) -> Result<Vec<Answer<String>>, ActError> {
+    if request.shard.is_some() || request.to.is_some() {
         let problem = "a call to all goes to every provider, so it takes no `shard` or `to`";
         return Err(ActError::invalid_message(problem));
     }
-    let attempt = Arc::new(attempt);
-    attempt.within_service(|fields| {
-        let answers = attempt.wait(|| ask_everyone(&attempt, fields));
-        if answers.is_empty() {
-            return Err(ActError::not_found(fields.shown()));
-        }
-        for answer in &answers {
-            if let Err(error) = &answer.result {
-                log_missing(&answer.name, error);
-                attempt.log_error(fields, error);
-            }
-        }
-        Ok(answers)
-    })
+    let request = Arc::new(request);
+    let answers = request.wait_for_join().and_then(|()| request.wait(|| ask_everyone(&request)));
+    answers
+        .map_err(|error| request.unless_stopped(error))
+        .inspect_err(|error| report::log_error(&request, None, error))
 }
 
 /// Returns the number of handlers that have accepted a message, or an error if any has not.
@@ -106,75 +103,119 @@ fn log_missing(name: &Name, error: &ActError) {
     }
 }
 
-fn ask_everyone(attempt: &Arc<Attempt>, fields: &Fields<'_>) -> Vec<Answer<String>> {
-    let runtime = &attempt.runtime;
-    let call = attempt.local_call();
-    // A caller with its own router only knows of the actions that are on offer.
-    let is_known = |offered| !attempt.metadata.passed.contains(&offered);
-    let search = attempt.search();
-    let is_open =
-        |own: &_| search.may_answer(own) || search.offered_as(own, fields).is_some_and(is_known);
-    let targets = runtime.actions.find_all(fields, &attempt.skipped_here(), is_open);
-    let here: Vec<Started> = targets.into_iter().map(|target| call.start(target)).collect();
+fn ask_everyone(request: &Arc<Request>) -> Result<Vec<Answer<String>>, ActError> {
+    let runtime = &request.runtime;
+    let fields = request.fields();
+    let candidates = runtime.candidates_for_all(&fields);
+    let constraints = Constraints { destination: Destination::Here, ..request.constraints() };
+    let call = request.local_call();
+    let workers = routing::choose_for_workers(&candidates, &fields, &constraints);
+    let here = Vec::from_iter(workers.iter().map(|own| call.start(own.action.clone())));
     let mut elsewhere = Vec::new();
-    for provider in runtime.directory.all(fields, &attempt.metadata.passed) {
-        elsewhere.push((start(attempt, &provider), provider));
+    for (pattern, provider) in providers(&candidates, constraints.passed) {
+        elsewhere.push((start(request, pattern, provider), pattern, provider));
     }
 
     let mut answers = Vec::new();
+    let mut add = |pattern, answer: Answer<String>| {
+        if let Err(error) = &answer.result {
+            log_missing(&answer.name, error);
+            report::log_error(request, pattern, error);
+        }
+        answers.push(answer);
+    };
     for result in local::wait_for_all(here) {
-        answers.push(Answer { peer: Some(runtime.node.addr()), name: runtime.node.name(), result });
+        let answer = Answer { peer: Some(runtime.node.addr()), name: runtime.node.name(), result };
+        add(workers.first().map(|own| &own.pattern), answer);
     }
-    for (outcomes, provider) in elsewhere {
-        let timed_out = || vec![Err(ActError::TimedOut { after: attempt.timeout })];
-        for result in outcomes.wait_until(attempt.deadline).unwrap_or_else(timed_out) {
-            answers.push(Answer { peer: provider.peer, name: provider.name.clone(), result });
+    for (outcomes, pattern, provider) in elsewhere {
+        let timed_out = || vec![Err(request.timed_out())];
+        for result in outcomes.wait_until(request.deadline).unwrap_or_else(timed_out) {
+            add(Some(pattern), Answer { peer: provider.peer, name: provider.name.clone(), result });
         }
     }
-    answers
+    if answers.is_empty() {
+        return Err(ActError::not_found(fields.shown()));
+    }
+    Ok(answers)
+}
+
+/// Returns every other provider that has an action for the message, each with its best pattern.
+fn providers<'c>(
+    candidates: &'c Candidates,
+    passed: &[Pattern],
+) -> Vec<(&'c Pattern, &'c Arc<Provider>)> {
+    let mut providers = Vec::new();
+    for known in candidates.known.iter().filter(|it| !passed.contains(&it.pattern)) {
+        providers.extend(known.offers().iter().map(|offer| (&known.pattern, &offer.provider)));
+    }
+    providers.sort_by(|(_, a), (_, b)| a.addr.cmp(&b.addr).then(b.peer.cmp(&a.peer)));
+    // Two members may claim one address, whereas a client route is just another way to it.
+    providers.dedup_by(|(_, next), (_, kept)| {
+        next.addr == kept.addr && (next.peer == kept.peer || next.peer.is_none())
+    });
+    providers
 }
 
 /// Calls a provider on a dedicated thread, so that a hung provider doesn't hold up the rest.
-fn start(attempt: &Arc<Attempt>, provider: &Arc<Provider>) -> Arc<Oneshot<Vec<Outcome>>> {
+fn start(
+    request: &Arc<Request>,
+    pattern: &Pattern,
+    provider: &Arc<Provider>,
+) -> Arc<Oneshot<Vec<Outcome>>> {
     let outcomes = Oneshot::new();
     let work = {
-        let attempt = attempt.clone();
+        let request = request.clone();
+        let pattern = pattern.clone();
         let provider = provider.clone();
         let outcomes = outcomes.clone();
-        move || outcomes.give(ask(&attempt, &provider).unwrap_or_else(|error| vec![Err(error)]))
+        move || {
+            let answers = ask(&request, &pattern, &provider);
+            outcomes.give(answers.unwrap_or_else(|error| vec![Err(error)]));
+        }
     };
     if threads::spawn("call", work).is_err() {
-        outcomes.give(vec![Err(attempt.runtime.overloaded())]);
+        outcomes.give(vec![Err(request.runtime.overloaded())]);
     }
     outcomes
 }
 
 /// Calls a provider, and returns one outcome for each of its handlers.
-fn ask(attempt: &Attempt, provider: &Arc<Provider>) -> Result<Vec<Outcome>, ActError> {
-    let fields = attempt.fields();
-    let mut tried = Tried::default();
-    while !tried.has_excluded(provider) {
-        let Some(result) = attempt.try_provider(&fields, provider, None, &mut tried)? else {
-            continue;
-        };
-        if provider.peer.is_none() {
-            return Ok(vec![Ok(result)]);
+fn ask(
+    request: &Request,
+    pattern: &Pattern,
+    provider: &Arc<Provider>,
+) -> Result<Vec<Outcome>, ActError> {
+    let stop = Stop { pattern: pattern.clone(), provider: Some(provider.clone()) };
+    let choice = Choice { pattern, unless_joining: false, as_fallback: false };
+    let mut history = History::default();
+    while history.mark(pattern, Some(provider)).is_none_or(Mark::allows_try) {
+        match request.try_provider(provider, choice, None) {
+            Break(outcome) => return read_outcomes(request, provider, outcome?),
+            Continue(setback) => history.note(&stop, setback, sync::now()),
         }
-        let mut outcomes = Vec::new();
-        let budget = attempt.runtime.directory.budget();
-        for outcome in seneca::read_outcomes(&result, budget).map_err(ActError::invalid_result)? {
-            outcomes.push(match outcome {
-                Ok(result) => Ok(result.to_owned()),
-                Err(error) => Err(attempt.error_of(error, &fields, provider)),
-            });
-        }
-        return Ok(outcomes);
     }
-    match tried.conclude(&fields) {
+    match history.conclude(None) {
         // The provider has withdrawn its action, so it has no handler that could miss the message.
-        ActError::NotFound { .. } => Ok(Vec::new()),
-        ActError::Unreachable { .. } if provider.is_withdrawn() => Ok(Vec::new()),
-        error if error.is_withdrawn() => Ok(Vec::new()),
-        error => Err(error),
+        None | Some(ActError::NotFound { .. }) => Ok(Vec::new()),
+        Some(ActError::Unreachable { .. }) if provider.is_withdrawn() => Ok(Vec::new()),
+        Some(error) if error.is_withdrawn() => Ok(Vec::new()),
+        Some(error) => Err(error),
     }
+}
+
+fn read_outcomes(
+    request: &Request,
+    provider: &Provider,
+    result: String,
+) -> Result<Vec<Outcome>, ActError> {
+    if provider.peer.is_none() {
+        return Ok(vec![Ok(result)]);
+    }
+    let budget = request.runtime.directory.budget();
+    let outcomes = seneca::read_outcomes(&result, budget).map_err(ActError::invalid_result)?;
+    let convert = |outcome: Result<&str, _>| {
+        outcome.map(str::to_owned).map_err(|error| request.error_of(error, provider))
+    };
+    Ok(outcomes.into_iter().map(convert).collect())
 }

@@ -4,11 +4,13 @@ use grapevine_cluster::Name;
 use serde::Serialize;
 
 use crate::actions::Stance;
-use crate::call::attempt::Attempt;
-use crate::call::route::{Route, Search};
+use crate::call::place::Place;
+use crate::call::request::Request;
 use crate::fields::Fields;
 use crate::pattern::Pattern;
 use crate::pattern::matcher::{Difference, difference};
+use crate::routing::{Constraints, choose, rank};
+use crate::snapshot::{Decision, Route};
 
 /// What the router would do with a message. Not public API.
 #[derive(Debug, Serialize)]
@@ -50,39 +52,42 @@ struct Other {
     reason: String,
 }
 
-impl Attempt {
+impl Request {
     pub(super) fn explanation(&self) -> Explanation {
         let fields = self.fields();
-        let search = self.search();
-        let route = search.best_route(&fields);
-        let ranked = search.with_ranking(&fields, |ranked| Vec::from_iter(ranked));
+        let constraints = self.constraints();
+        let candidates = self.runtime.candidates(self.caller, &fields);
+        let decision = choose(&candidates, &fields, &constraints);
+        let ranked = rank(&candidates, &fields, &constraints);
         let mut others = Vec::new();
-        if let Some(chosen) = &route {
-            for other in ranked.iter().filter(|it| it.pattern != chosen.pattern) {
-                let reason = why_not(other, chosen);
+        if let Some(chosen) = decision.pattern() {
+            for other in ranked.iter().filter(|it| it.pattern != *chosen) {
+                let reason = why_not(&other.pattern, chosen);
                 let providers = self.offerings(other);
                 others.push(Other { pattern: other.pattern.clone(), providers, reason });
             }
         }
         others.extend(self.out_of_reach(&fields, &ranked));
-        let without = route.as_ref().filter(|it| !it.is_absent()).and_then(|chosen| {
-            self.search().without(&chosen.pattern).best_route(&fields).map(|it| self.choice(&it))
+        let without = decision.route().and_then(|chosen| {
+            let rest = candidates.without(&chosen.pattern, &fields);
+            self.choice(&choose(&rest, &fields, &constraints))
         });
         let departed = || {
             let pattern = self.runtime.routes.departed(&fields, |_| true)?;
             Some(Choice { pattern, as_fallback: false, providers: Vec::new() })
         };
-        Explanation { chosen: route.map(|it| self.choice(&it)).or_else(departed), others, without }
+        Explanation { chosen: self.choice(&decision).or_else(departed), others, without }
     }
 
     /// Returns the patterns that would match if the message were all pattern, and had no shard.
     fn out_of_reach(&self, fields: &Fields<'_>, ranked: &[Route]) -> Vec<Other> {
-        let is_ranked = |it: &Route| ranked.iter().any(|known| known.pattern == it.pattern);
-        let whole = Fields::indexed(&self.message, &self.index);
-        let search = Search::new(&self.runtime);
-        let unsharded = search.with_ranking(fields, |all| Vec::from_iter(all.map(|it| it.pattern)));
+        let rank_freely = |message: &Fields<'_>| {
+            rank(&self.runtime.candidates(None, message), message, &Constraints::default())
+        };
+        let has = |routes: &[Route], it: &Route| routes.iter().any(|one| one.pattern == it.pattern);
+        let unsharded = rank_freely(fields);
         let other = |route: Route| {
-            let reason = if unsharded.contains(&route.pattern) {
+            let reason = if has(&unsharded, &route) {
                 "a sharded call ignores the actions that this member doesn't offer to others"
             } else {
                 "it needs a field of the data, and data can only select a more specific version \
@@ -91,38 +96,38 @@ impl Attempt {
             let providers = self.offerings(&route);
             Other { pattern: route.pattern, providers, reason: reason.to_owned() }
         };
-        search.with_ranking(&whole, |all| all.filter(|it| !is_ranked(it)).map(other).collect())
+        let all = rank_freely(&Fields::indexed(&self.message, &self.index));
+        all.into_iter().filter(|it| !has(ranked, it)).map(other).collect()
     }
 
-    fn choice(&self, route: &Route) -> Choice {
-        let providers = self.offerings(route);
-        Choice { pattern: route.pattern.clone(), as_fallback: route.as_fallback, providers }
+    fn choice(&self, decision: &Decision) -> Option<Choice> {
+        let route = decision.route();
+        Some(Choice {
+            pattern: decision.pattern()?.clone(),
+            as_fallback: route.is_some_and(|route| route.as_fallback),
+            providers: route.map(|route| self.offerings(route)).unwrap_or_default(),
+        })
     }
 
     fn offerings(&self, route: &Route) -> Vec<Offering> {
-        let own = route.own.iter().map(|own| Offering {
-            name: self.runtime.node.name(),
-            fallback: own.action.kinds().has_fallback,
-            vacant: own.is_vacant(),
-            drained: self.is_drained_here(own),
-            ejected: own.action.record.is_ejected(),
-        });
-        let remote = route.offers().iter().map(|offer| Offering {
-            name: offer.provider.name.clone(),
-            fallback: offer.stance == Stance::Fallback,
-            vacant: offer.is_vacant,
-            drained: offer.provider.is_drained(),
-            ejected: offer.record.is_ejected(),
-        });
-        let mut all = Vec::from_iter(own.chain(remote));
+        let offering = |place: Place<'_>| Offering {
+            name: place.provider().map_or_else(|| self.runtime.node.name(), |it| it.name.clone()),
+            fallback: match place {
+                Place::Local(own) => own.is_fallback,
+                Place::Remote(offer) => offer.stance == Stance::Fallback,
+            },
+            vacant: place.is_vacant(),
+            drained: place.is_drained(&self.runtime),
+            ejected: place.record().is_ejected(),
+        };
+        let mut all = Vec::from_iter(Place::all(route).map(offering));
         all.sort_by(|one, other| one.name.cmp(&other.name));
         all
     }
 }
 
-fn why_not(other: &Route, chosen: &Route) -> String {
-    let winner = &chosen.pattern;
-    match difference(winner, &other.pattern) {
+fn why_not(other: &Pattern, winner: &Pattern) -> String {
+    match difference(winner, other) {
         difference if difference.order().is_gt() => {
             "it is a better match but has no handler, so the fallback stands in".to_owned()
         }

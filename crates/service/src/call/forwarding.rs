@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use crate::call::attempt::Attempt;
+use crate::call::request::Request;
 use crate::context::Context;
 use crate::error::ActError;
 use crate::fields::Fields;
@@ -37,22 +37,23 @@ pub(super) fn may_replace(context: &Context, key: &str, text: Option<Cow<'_, str
 
 /// Refuses a nested call if keys that were copied from the handler's caller select an unrelated
 /// action, which that caller couldn't have selected directly.
-pub(super) fn check(attempt: &Attempt, context: &Context) -> Result<(), ActError> {
-    let runtime = &attempt.runtime;
+pub(super) fn check(request: &Request, context: &Context) -> Result<(), ActError> {
+    let runtime = &request.runtime;
     let own = context.pattern();
     let is_pinned = !runtime.config.pins.is_empty() && !runtime.offered_as(own).is_empty();
     if !is_pinned && context.pattern_keys().is_none() {
         return Ok(());
     }
-    let sent = attempt.fields();
+    let sent = request.fields();
     let may_be_a_copy = has_keys_of(&sent, own);
     if !may_be_a_copy {
         return Ok(());
     }
     let received = Fields::read_unchecked(context.message()).map_err(ActError::invalid_message)?;
     let received = received.with_pattern_keys(context.pattern_keys());
-    let here = runtime.actions.find(&sent, &attempt.skipped_here()).map(|target| target.pattern);
-    let chosen = attempt.route(&sent).map(|route| route.pattern);
+    let skipped = [&request.metadata.passed[..], &request.metadata.passed_here].concat();
+    let here = runtime.actions.find(&sent, &skipped).map(|target| target.pattern);
+    let chosen = request.choose().pattern().cloned();
     for action in here.iter().chain(&chosen).filter(|action| !has_keys_of(*action, own)) {
         let is_private =
             is_pinned && here.as_ref() == Some(action) && runtime.offered_as(action).is_empty();
@@ -60,7 +61,7 @@ pub(super) fn check(attempt: &Attempt, context: &Context) -> Result<(), ActError
             let is_copied =
                 own.compared(key).is_none() && received.compared(key) == sent.compared(key);
             // The handler has named this action itself, and has passed the key as data.
-            let is_chosen = sent.is_data(key) && attempt.metadata.passed_here.is_empty();
+            let is_chosen = sent.is_data(key) && request.metadata.passed_here.is_empty();
             let has_become_pattern = received.is_data(key) && !sent.is_data(key);
             if is_copied && !is_chosen && (is_private || has_become_pattern) {
                 return Err(ActError::invalid_message(format!(

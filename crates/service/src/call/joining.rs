@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::call::attempt::Attempt;
+use crate::call::request::Request;
 use crate::error::ActError;
-use crate::fields::Fields;
 use crate::logging::log_limited;
 use crate::sync;
 use crate::work::Phase;
@@ -17,14 +16,17 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// No event marks the moment at which a join becomes overdue, so the other calls have to poll.
 const POLL: Duration = Duration::from_millis(100);
 
-impl Attempt {
+impl Request {
     /// Waits for the join. Once that is overdue, a call that any provider can answer goes ahead if
     /// one is known, so that local actions work while the seeds are down.
-    pub(super) fn wait_for_join(&self, fields: &Fields<'_>) -> Result<(), ActError> {
+    pub(super) fn wait_for_join(&self) -> Result<(), ActError> {
         let runtime = &self.runtime;
+        if runtime.is_closed() {
+            return Err(ActError::Stopped);
+        }
         while let Some(problem) = runtime.why_not_joined() {
             let version = runtime.directory.version();
-            let has_action = self.has_action(fields);
+            let has_action = self.has_action();
             if has_action && self.to.is_some() {
                 return Ok(());
             }
@@ -56,12 +58,12 @@ impl Attempt {
     }
 
     /// Whether the call could go to an action that is already known.
-    fn has_action(&self, fields: &Fields<'_>) -> bool {
+    fn has_action(&self) -> bool {
         let is_prior = !self.metadata.passed_here.is_empty();
         let is_peer = |name| self.runtime.node.member(name).is_none_or(|member| !member.is_self);
         let is_for_peer = self.to.as_ref().is_some_and(is_peer);
         let needs_cluster =
             self.mode.is_for_all() || is_prior || is_for_peer || self.shard.is_some();
-        !needs_cluster && self.route(fields).is_some()
+        !needs_cluster && self.choose().pattern().is_some()
     }
 }

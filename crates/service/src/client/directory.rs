@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use fastrand::Rng;
 use grapevine_cluster::support::Subscribers;
 use grapevine_cluster::{
     Member, MemberFilter, MemberState, Name, Node, PeerAddr, Subscription, Value,
@@ -21,10 +20,11 @@ use crate::lock::{Condvar, Mutex, MutexGuard};
 use crate::logging::log_limited;
 use crate::net::budget::MemoryBudget;
 use crate::net::encryption::Keys;
-use crate::outliers::{self, Health, Record};
+use crate::outliers::Record;
 use crate::pattern::compare::Compared;
 use crate::pattern::matcher::{Matcher, precedence};
 use crate::pattern::{self, Pattern};
+use crate::routing::{Expected, Match, Offered};
 use crate::stats::{Counters, ProviderStats};
 use crate::sync::{self, AtomicBool, Ordering};
 use crate::threads::{self, CLOSING_TIME};
@@ -46,25 +46,6 @@ struct State {
     known: BTreeMap<Source, Known>,
     expected: Matcher<Expected>,
     drained: BTreeSet<Name>,
-    rng: Rng,
-}
-
-/// Why a pattern keeps its place without a provider; see [`crate::routes`].
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Expected {
-    pub(crate) by_cluster: bool,
-    /// It is, or was, one of this member's private patterns.
-    pub(crate) by_member: bool,
-    /// Only this member knows that the cluster should expect it.
-    pub(crate) is_unrecorded: bool,
-}
-
-/// A pattern that accepts a message.
-pub(crate) struct Match {
-    pub(crate) pattern: Pattern,
-    /// `None` if no other member offers it.
-    pub(crate) offers: Option<Offers>,
-    pub(crate) expected: Expected,
 }
 
 /// The providers of one pattern.
@@ -80,31 +61,21 @@ pub(crate) struct Offer {
     pub(crate) stance: Stance,
 }
 
-/// The provider that gets a call.
-#[derive(Clone, Copy)]
-enum Candidate<'a> {
-    /// The local action.
-    Own(&'a Health),
-    Remote(&'a Offer),
-}
-
-impl<'a> Candidate<'a> {
-    fn health(&self) -> &Health {
-        match self {
-            Candidate::Own(health) => health,
-            Candidate::Remote(offer) => &offer.record.plain,
-        }
+impl Offered for Offer {
+    fn peer(&self) -> Option<PeerAddr> {
+        self.provider.peer
     }
 
-    fn is_remote_and_near(&self) -> bool {
-        self.offer().is_some_and(|offer| offer.provider.is_near)
+    fn name(&self) -> &Name {
+        &self.provider.name
     }
 
-    fn offer(self) -> Option<&'a Offer> {
-        match self {
-            Candidate::Own(_) => None,
-            Candidate::Remote(offer) => Some(offer),
-        }
+    fn stance(&self) -> Stance {
+        self.stance
+    }
+
+    fn is_vacant(&self) -> bool {
+        self.is_vacant
     }
 }
 
@@ -216,7 +187,6 @@ impl Directory {
             known: BTreeMap::new(),
             expected: Matcher::new(),
             drained: BTreeSet::new(),
-            rng: Rng::with_seed(sync::unpredictable()),
         };
         Directory {
             state: Mutex::new(state),
@@ -446,44 +416,9 @@ impl Directory {
         self.subscribers.lock().publish(event);
     }
 
-    /// Chooses one of these providers, by picking two at random and taking the less busy one.
-    ///
-    /// Busy means the number of calls that this caller has in flight to a provider, which takes no
-    /// messages to measure and is never out of date.
-    ///
-    /// Providers that are ejected or in backoff are a last resort, and other zones are used only if
-    /// this one is doing badly.
-    ///
-    /// If the same action exists locally, `own` is its health. The local action is preferred, and
-    /// this returns `None` when it is chosen.
-    pub(crate) fn choose<'a>(
-        &self,
-        offers: impl Iterator<Item = &'a Offer> + Clone,
-        own: Option<&'a Health>,
-    ) -> Option<Offer> {
-        let now = sync::now();
-        let ready = offers.clone().filter(|offer| offer.provider.backoff(now).is_zero());
-        let mut candidates: Vec<_> = ready.map(Candidate::Remote).collect();
-        candidates.extend(own.map(Candidate::Own));
-        if candidates.is_empty() {
-            return offers.min_by_key(|offer| offer.provider.backoff(now)).cloned();
-        }
-        outliers::prefer(&mut candidates, Candidate::health, |it| it.offer().is_none(), now);
-        if self.common.config.prefer_zone && candidates.iter().any(Candidate::is_remote_and_near) {
-            let is_near = |it: &Candidate<'_>| it.offer().is_none_or(|it| it.provider.is_near);
-            outliers::prefer(&mut candidates, Candidate::health, is_near, now);
-        }
-        outliers::remove_ejected(&mut candidates, Candidate::health, now);
-        let (first, second) = draw_two(&mut self.state.lock().rng, candidates.len());
-        // The local action has no in-flight count, so it gets the call if it is drawn first.
-        let first = candidates[first].offer()?;
-        let second = candidates[second].offer().unwrap_or(first);
-        [first, second].into_iter().min_by_key(|offer| offer.provider.in_flight()).cloned()
-    }
-
     /// Returns the patterns that accept a message, and are offered elsewhere or expected. The most
     /// specific comes first.
-    pub(crate) fn matching(&self, message: &impl Compared) -> Vec<Match> {
+    pub(crate) fn matching(&self, message: &impl Compared) -> Vec<Match<Offer>> {
         let state = self.state.lock();
         let offered = state.matcher.matching(message).into_iter().cloned();
         let mut found = Vec::from_iter(offered.map(|(pattern, offers)| Match {
@@ -500,32 +435,11 @@ impl Directory {
         found
     }
 
-    /// Like [`Directory::matching`], but only for the expected patterns that meet a condition.
-    pub(crate) fn expected_for(
-        &self,
-        message: &impl Compared,
-        condition: fn(Expected) -> bool,
-    ) -> Vec<Pattern> {
+    /// Returns the best pattern for a message among those that only this member expects.
+    pub(crate) fn expected_by_member(&self, message: &impl Compared) -> Option<Pattern> {
         let state = self.state.lock();
-        let found = state.expected.matching(message).into_iter();
-        found.filter(|(_, expected)| condition(*expected)).map(|(it, _)| it.clone()).collect()
-    }
-
-    /// Returns every provider that has an action for a message.
-    pub(crate) fn all(&self, message: &impl Compared, passed: &[Pattern]) -> Vec<Arc<Provider>> {
-        let state = self.state.lock();
-        let mut providers = Vec::new();
-        for (pattern, offers) in state.matcher.matching(message) {
-            if !passed.contains(pattern) {
-                providers.extend(offers.iter().map(|offer| offer.provider.clone()));
-            }
-        }
-        providers.sort_by(|a, b| a.addr.cmp(&b.addr).then(b.peer.cmp(&a.peer)));
-        // Two members may claim one address, whereas a client route is just another way to it.
-        providers.dedup_by(|next, kept| {
-            next.addr == kept.addr && (next.peer == kept.peer || next.peer.is_none())
-        });
-        providers
+        let mut found = state.expected.matching(message).into_iter();
+        found.find(|(_, expected)| expected.by_member).map(|(pattern, _)| pattern.clone())
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -613,14 +527,4 @@ impl Directory {
 
 fn is_in_own_zone(node: &Node, member: &Member) -> bool {
     member.zone.is_some() && node.member(node.addr()).is_some_and(|me| me.zone == member.zone)
-}
-
-/// Draws two random indexes below `len`. They differ unless `len` is 1.
-fn draw_two(rng: &mut Rng, len: usize) -> (usize, usize) {
-    if len == 1 {
-        return (0, 0);
-    }
-    let first = rng.usize(..len);
-    let distance = rng.usize(1..len);
-    (first, (first + distance) % len)
 }

@@ -35,9 +35,10 @@ impl Caller {
         for _ in 0..seconds * CALLS_PER_SECOND {
             self.now += Duration::from_secs(1) / CALLS_PER_SECOND;
             let mut left: Vec<_> = self.candidates.iter().cloned().enumerate().collect();
-            prefer(&mut left, |it| &it.1, |it| it.0 < self.preferred, self.now);
-            remove_ejected(&mut left, |it| &it.1, self.now);
+            prefer(&mut left, |it| it.1.standing(self.now), |it| it.0 < self.preferred);
+            remove_ejected(&mut left, |it| it.1.standing(self.now));
             let (index, health) = &left[self.rng.usize(..left.len())];
+            health.admits(self.now);
             let verdict = if self.rng.f64() < chances[*index] { bad } else { Verdict::Success };
             if let Some(Decision::Ejected { .. }) =
                 health.record(verdict, self.now, self.now, || self.candidates.clone())

@@ -184,11 +184,6 @@ impl Routes {
         absent
     }
 
-    /// Whether an expected pattern is absent.
-    pub(crate) fn is_absent(&self, pattern: &Pattern) -> bool {
-        !self.state.lock().census.has_provider(pattern)
-    }
-
     /// Returns the best pattern for a message that this member has seen go, and that is wanted.
     pub(crate) fn departed(
         &self,

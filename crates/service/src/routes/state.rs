@@ -6,12 +6,12 @@ use std::time::Instant;
 
 use grapevine_cluster::Name;
 
-use crate::client::directory::Expected;
 use crate::meters::{Gone, Meters};
 use crate::pattern::Pattern;
 use crate::routes::census::{Census, Need, Roles};
 use crate::routes::departed::{Departed, Departure};
 use crate::routes::record::{Reach, Record, Slot};
+use crate::routing::Expected;
 
 /// One action's short-lived neighbors must leave room for the records of the others.
 pub(super) const MAX_PER_ACTION: usize = 1_024;

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::error::{ActError, Failure, NO_DETAILS, NOT_A_RESULT, code};
+use crate::error::{ActError, Failure, Miss, NO_DETAILS, NOT_A_RESULT, code};
 use crate::fields::Fields;
 use crate::json;
 use crate::message::Message;
 use crate::net::budget::{MemoryBudget, Reservation};
 use crate::pattern::compare::{Compared, as_text};
-use crate::pattern::text;
+use crate::pattern::{Pattern, text};
 use crate::seneca::json::parsed_bytes;
 
 /// The fields that Seneca sets in an error. Any other field comes from a handler.
@@ -63,12 +63,12 @@ pub(super) fn standard(code: &str, message: &str) -> Message {
 pub(super) fn sent(error: &ActError) -> Message {
     match error {
         ActError::Failed(failure) => sent_failure(failure),
-        ActError::NotFound { details: Some(details), .. } => {
+        ActError::NotFound { miss: Some(_), .. } => {
             let mut sent = standard(code::NOT_FOUND, &error.to_string());
-            sent.insert("details".to_owned(), (**details).clone());
+            sent.insert("details".to_owned(), error.details().cloned().into());
             sent
         }
-        ActError::NotFound { message, details: None } => standard(
+        ActError::NotFound { message, miss: None } => standard(
             code::NOT_FOUND,
             &format!(
                 "seneca: {NOT_FOUND}{message}{NO_DEFAULT} result provided (using a default$ \
@@ -208,8 +208,9 @@ impl WireError {
         match own_code {
             code::NOT_FOUND if is_not_run => {
                 let shown = "the message".to_owned();
-                match self.error.get("details").and_then(|details| text_at(details, "absent")) {
-                    Some(pattern) => ActError::absent(shown, &pattern),
+                let absent = self.error.get("details").and_then(|it| text_at(it, "absent"));
+                match absent.and_then(|text| Pattern::from_canonical(text).ok()) {
+                    Some(pattern) => Miss::absent(pattern).into_error(shown),
                     None => ActError::not_found(shown),
                 }
             }

@@ -9,11 +9,9 @@ use serde_json::Value;
 use crate::actions::queue::gone_before;
 use crate::actions::{Action, Delivery, Target};
 use crate::answers::Key;
-use crate::call::{best_here, hiding};
 use crate::config::LONGEST;
 use crate::context::{Context, Metadata};
-use crate::error::{ActError, code};
-use crate::fields::Fields;
+use crate::error::{ActError, Miss, code};
 use crate::local::{self, LocalCall, Origin, Timing};
 use crate::logging::log_limited;
 use crate::meters::{self, Sample, Side};
@@ -23,9 +21,8 @@ use crate::net::handshake::{self, Handshake};
 use crate::net::lines::{BUDGET_TIMEOUT, Ending, Line, Lines};
 use crate::net::outbox::Unsent;
 use crate::net::pieces::LineRefused;
-use crate::pattern::Pattern;
-use crate::pattern::matcher::precedence;
 use crate::pool::{Admission, Task};
+use crate::routing::{self, Constraints, Decision, Destination};
 use crate::runtime::Runtime;
 use crate::seneca::{self, Envelope, Mode, Outcome, Request};
 use crate::server::ServerKind;
@@ -292,22 +289,27 @@ impl<'a> Requests<'a> {
         let pins = runtime.config.pins.iter();
         metadata.pins = pins.filter(|pin| pin.matches_fields(&fields)).cloned().collect();
         let not_found = || ActError::not_found(fields.shown());
-        let is_open = |pattern: &_| runtime.is_open_to_others(pattern, &fields);
+        let constraints = Constraints {
+            destination: Destination::Incoming { chosen: chosen.as_ref() },
+            is_exact: metadata.is_exact,
+            as_fallback: request.as_fallback && metadata.is_routed,
+            passed: &metadata.passed,
+            ..Constraints::default()
+        };
         let targets = if request.mode.is_for_all() {
-            runtime.actions.find_all(&fields, &metadata.passed, is_open)
-        } else if let Some(chosen) = &chosen {
-            let target = find_chosen(runtime, chosen, &fields, &metadata)?;
-            if request.as_fallback {
-                vec![target.as_fallback().ok_or_else(ActError::vacant)?]
-            } else {
-                vec![unless_hidden(runtime, target, &fields, &metadata.passed)?]
-            }
+            let candidates = runtime.candidates_for_all(&fields);
+            let workers = routing::choose_for_workers(&candidates, &fields, &constraints);
+            workers.into_iter().map(|own| own.action.clone()).collect()
         } else {
-            let ranked = runtime.actions.ranked(None, &fields, &metadata.passed);
-            let open = ranked.filter(|target| is_open(&target.pattern));
-            let best = best_here(runtime, open, &fields, &metadata.passed, |it| it.by_cluster);
-            let best = best.ok_or_else(not_found)?;
-            vec![best.map_err(|pattern| ActError::absent(fields.shown(), &pattern))?]
+            match routing::choose(&runtime.candidates(None, &fields), &fields, &constraints) {
+                Decision::Run(route) | Decision::Vacant(route) => Vec::from_iter(route.target()),
+                // The caller looks for another provider.
+                Decision::NotAtMember(_) if metadata.is_routed => return Err(ActError::vacant()),
+                Decision::NotAtMember(pattern) | Decision::Absent(pattern) => {
+                    return Err(Miss::absent(pattern).into_error(fields.shown()));
+                }
+                Decision::NoMatch => Vec::new(),
+            }
         };
         let action = targets.first().ok_or_else(not_found)?.action.clone();
         let cause = if request.sync { Cause::New } else { Cause::Unconfirmed };
@@ -392,44 +394,6 @@ pub(crate) fn please_reconnect(runtime: &Runtime, problem: &str) -> Vec<u8> {
     let now = runtime.milliseconds(sync::now());
     let head = Envelope::default().head(&runtime.instance, now);
     seneca::refusal(&head, now, code::RECONNECT, problem)
-}
-
-/// Refuses a call for an absent pattern that its caller can't know of, because it has no record yet.
-fn unless_hidden(
-    runtime: &Runtime,
-    target: Target,
-    message: &Fields<'_>,
-    passed: &[Pattern],
-) -> Result<Target, ActError> {
-    let hiding = hiding(runtime, &target.pattern, message, passed, |it| it.is_unrecorded);
-    match hiding.filter(|pattern| runtime.routes.is_absent(pattern)) {
-        Some(pattern) => {
-            target.as_fallback().ok_or_else(|| ActError::absent(message.shown(), &pattern))
-        }
-        None => Ok(target),
-    }
-}
-
-/// Finds the action that a caller has chosen, or a more specific version that the caller hasn't
-/// heard of yet. A less specific one won't do, because another member may offer the chosen pattern.
-fn find_chosen(
-    runtime: &Runtime,
-    chosen: &Pattern,
-    message: &Fields<'_>,
-    metadata: &Metadata,
-) -> Result<Target, ActError> {
-    let mut is_offered = false;
-    for target in runtime.actions.matching(None, message) {
-        let own = &target.pattern;
-        let is_chosen = own == chosen || runtime.offered_as(own).contains(chosen);
-        let is_more_specific = own.is_within(chosen) && precedence(own, chosen).is_lt();
-        let fits = is_chosen || (is_more_specific && !metadata.is_exact);
-        if fits && !metadata.passed.contains(own) && runtime.is_open_to_others(own, message) {
-            return Ok(target);
-        }
-        is_offered |= is_chosen;
-    }
-    Err(if is_offered { ActError::not_found(message.shown()) } else { ActError::vacant() })
 }
 
 /// Drops the calls that have expired behind hung handlers. A pool only does so when it gets another

@@ -1,0 +1,320 @@
+//! The loop that takes a call from one provider to the next, until one of them takes it.
+
+use std::ops::ControlFlow::{Break, Continue};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use log::Level;
+
+use crate::actions::Target;
+use crate::actions::queue::gone_before;
+use crate::call::history::{History, Stop};
+use crate::call::place::Place;
+use crate::call::report;
+use crate::call::request::Request;
+use crate::client::connection::Reply;
+use crate::client::provider::{Provider, SentAhead};
+use crate::error::{ActError, Miss};
+use crate::lock::Oneshot;
+use crate::logging::log_limited;
+use crate::net::budget::SMALL;
+use crate::outliers::Health;
+use crate::pattern::Pattern;
+use crate::routing::Mark;
+use crate::seneca::{Choice, Mode, Outcome};
+use crate::snapshot::{Decision, Route};
+use crate::sync;
+use crate::work::{Cause, Need, Role};
+
+/// How often a call that waits for a worker looks at the other providers again. Gossip says nothing
+/// about an overload or an ejection, and may skip a brief vacancy.
+const RETRY_PERIOD: Duration = Duration::from_millis(250);
+
+/// A call to one handler.
+pub(super) struct Driver {
+    pub(super) request: Request,
+    state: State,
+    history: History,
+    /// The pattern of the latest decision that had one.
+    routed_by: Option<Pattern>,
+    /// This member's action for the latest decision.
+    own: Option<Target>,
+}
+
+#[derive(Default)]
+enum State {
+    #[default]
+    Joining,
+    Routing(After),
+    AwaitingWorker {
+        /// The directory's version when the call was routed.
+        version: u64,
+        /// How many providers had a handler then.
+        serving: usize,
+    },
+    Sending(Try),
+    Done(Outcome),
+}
+
+/// What has led a call to be routed.
+enum After {
+    Join,
+    /// `from` is `None` for this member.
+    Setback {
+        from: Option<Arc<Provider>>,
+        reason: &'static str,
+    },
+    /// `serving` providers had a handler before the wait.
+    Wait {
+        serving: usize,
+    },
+}
+
+/// One try at one provider.
+struct Try {
+    route: Route,
+    receiver: Receiver,
+    health: Arc<Health>,
+    unless_joining: bool,
+    begun: Instant,
+    sent: Option<SentAhead>,
+}
+
+enum Receiver {
+    Local(Target),
+    Remote(Arc<Provider>),
+}
+
+impl Driver {
+    pub(super) fn new(request: Request) -> Driver {
+        let history = History::default();
+        Driver { request, state: State::Joining, history, routed_by: None, own: None }
+    }
+
+    /// Takes the first step and sends the request, if that takes no waiting. [`Driver::run`] has to
+    /// follow, and doesn't wait if the reply is a result.
+    pub(super) fn send_ahead(&mut self) -> Option<Arc<Oneshot<Reply>>> {
+        let request = &self.request;
+        // A nested call has to tell its handler's pool that it waits.
+        let may_wait = request.context.is_some() || request.runtime.why_not_joined().is_some();
+        if may_wait || request.runtime.is_closed() || request.message.len() > SMALL {
+            return None;
+        }
+        let decision = request.choose();
+        let mut first = self.next_try(&decision)?;
+        first.sent = first.provider().and_then(|it| self.request.send_ahead(it, first.choice()));
+        let reply = first.sent.as_ref().map(|sent| sent.pending.reply.clone());
+        self.remember(&decision);
+        self.state = State::Sending(first);
+        reply
+    }
+
+    pub(super) fn run(mut self) -> Outcome {
+        loop {
+            self.state = match std::mem::take(&mut self.state) {
+                State::Joining => self.join(),
+                State::Routing(after) => self.route(after),
+                State::AwaitingWorker { version, serving } => self.await_worker(version, serving),
+                State::Sending(next) => self.send(next),
+                State::Done(outcome) => {
+                    report::measure(&self.request, self.routed_by.as_ref(), &outcome);
+                    return outcome;
+                }
+            };
+        }
+    }
+
+    fn join(&mut self) -> State {
+        match self.request.wait_for_join() {
+            Ok(()) => State::Routing(After::Join),
+            Err(error) => self.fail(error),
+        }
+    }
+
+    /// Finds the next place to try.
+    ///
+    /// If the best pattern is vacant and nobody else can take the call, it waits. The pattern soon
+    /// gets a handler, becomes absent or is retired, and only in the last case may the call go to a
+    /// less specific one.
+    fn route(&mut self, after: After) -> State {
+        let (decision, version) = self.decide();
+        self.remember(&decision);
+        let Some(route) = decision.route() else { return self.give_up(decision) };
+        let serving = route.serving();
+        if matches!(after, After::Wait { serving: before } if serving > before) {
+            self.history.begin_rush(sync::now(), self.request.deadline);
+        }
+        if let Some(next) = self.next_try(&decision) {
+            if let After::Setback { from, reason } = after {
+                report::fail_over(
+                    &self.request,
+                    from.as_deref(),
+                    next.provider().map(|it| &**it),
+                    reason,
+                );
+            }
+            return State::Sending(next);
+        }
+        if !self.request.can_wait(route, &self.history) {
+            return self.give_up(decision);
+        }
+        let pattern = &route.pattern;
+        log_limited!(Level::Debug, pattern, "a call waits for the next worker for {pattern}");
+        State::AwaitingWorker { version, serving }
+    }
+
+    fn await_worker(&mut self, version: u64, serving: usize) -> State {
+        let Request { runtime, deadline, .. } = &self.request;
+        let retry_at = sync::now() + RETRY_PERIOD;
+        let until = if serving == 0 { *deadline } else { retry_at.min(*deadline) };
+        self.request.wait(|| runtime.directory.wait_for_change(version, until));
+        let now = sync::now();
+        if now >= *deadline {
+            self.history.note_refusal(gone_before().into_error(), now);
+            return self.give_up(Decision::NoMatch);
+        }
+        self.history.begin_round();
+        State::Routing(After::Wait { serving })
+    }
+
+    fn send(&mut self, mut next: Try) -> State {
+        let request = &self.request;
+        let sent = next.sent.take();
+        // A request that was sent ahead may have run, whatever has happened since.
+        if sent.is_none() && request.runtime.is_closed() {
+            return self.fail(ActError::Stopped);
+        }
+        let tried = request.wait(|| match &next.receiver {
+            Receiver::Local(target) => request.try_here(target.clone()),
+            Receiver::Remote(provider) => request.try_provider(provider, next.choice(), sent),
+        });
+        let setback = match tried {
+            Break(outcome) => {
+                report::judge(request, &next.route, &next.health, &outcome, next.begun);
+                return outcome.map_or_else(|error| self.fail(error), |it| State::Done(Ok(it)));
+            }
+            Continue(setback) => setback,
+        };
+        let now = sync::now();
+        let reason = setback.reason();
+        let stop = Stop { provider: next.provider().cloned(), pattern: next.route.pattern };
+        self.history.note(&stop, setback, now);
+        if now >= request.deadline {
+            return self.fail(request.timed_out());
+        }
+        State::Routing(After::Setback { from: stop.provider, reason })
+    }
+
+    /// Chooses the pattern, and also returns the directory's version from before that. A call only
+    /// fails for lack of an action once the directory is up to date.
+    fn decide(&self) -> (Decision, u64) {
+        let runtime = &self.request.runtime;
+        let mut has_caught_up = false;
+        loop {
+            let version = runtime.directory.version();
+            let decision = self.request.choose();
+            let is_final = match decision {
+                Decision::Run(_) | Decision::Vacant(_) => true,
+                Decision::NoMatch => has_caught_up,
+                _ => has_caught_up && runtime.directory.version() == version,
+            };
+            if is_final {
+                return (decision, version);
+            }
+            if !std::mem::replace(&mut has_caught_up, true) {
+                runtime.catch_up(self.request.deadline);
+            }
+        }
+    }
+
+    fn remember(&mut self, decision: &Decision) {
+        self.routed_by = decision.pattern().cloned().or(self.routed_by.take());
+        self.own = decision.route().and_then(Route::target);
+    }
+
+    fn next_try(&self, decision: &Decision) -> Option<Try> {
+        let Driver { request, history, .. } = self;
+        let route = decision.route()?;
+        let place = request.place(route, history)?;
+        let begun = sync::now();
+        // If all replicas are joining, there may be no time to ask each of them.
+        let is_late = history.has(&route.pattern, Mark::Joining)
+            && request.deadline.saturating_duration_since(begun) < request.timeout / 4 * 3;
+        let is_untried = history.mark(&route.pattern, place.provider()).is_none();
+        Some(Try {
+            route: route.clone(),
+            receiver: match place {
+                Place::Local(_) => Receiver::Local(route.target()?),
+                Place::Remote(offer) => Receiver::Remote(offer.provider.clone()),
+            },
+            health: request.health(place).clone(),
+            unless_joining: route.has_replicas() && is_untried && !is_late,
+            begun,
+            sent: None,
+        })
+    }
+
+    /// Ends a call that has nowhere left to go.
+    fn give_up(&mut self, decision: Decision) -> State {
+        let request = &self.request;
+        let fields = request.fields();
+        let miss = match decision {
+            Decision::Absent(pattern) | Decision::NotAtMember(pattern) => {
+                Some(Miss::absent(pattern))
+            }
+            _ => None,
+        };
+        let miss = miss.map(|miss| miss.into_error(fields.shown()));
+        let error = std::mem::take(&mut self.history).conclude(miss).unwrap_or_else(|| {
+            // Name the pattern that would have taken the call, if this member has seen it go.
+            let constraints = request.constraints();
+            let is_wanted =
+                |it: &Pattern| constraints.may_answer(it) && !constraints.skips_here(it);
+            let departed = request.runtime.routes.departed(&fields, is_wanted);
+            let miss = departed.map(|pattern| Box::new(Miss::departed(pattern)));
+            ActError::NotFound { message: fields.shown(), miss }
+        });
+        match (&error, &request.default) {
+            (ActError::NotFound { .. }, Some(default)) if request.mode == Mode::Act => {
+                State::Done(Ok(default.clone()))
+            }
+            _ => self.fail(error),
+        }
+    }
+
+    fn fail(&mut self, error: ActError) -> State {
+        let error = std::mem::take(&mut self.history).most_truthful(error);
+        let error = self.request.unless_stopped(error);
+        report::log_error(&self.request, self.routed_by.as_ref(), &error);
+        if self.readmit(&error) { State::Joining } else { State::Done(Err(error)) }
+    }
+
+    /// Lets a call queue again if a stop gave it back and nobody else took it, because the handler
+    /// of another action may be waiting for it without having passed on its context.
+    fn readmit(&mut self, error: &ActError) -> bool {
+        let Request { runtime, caller, metadata, permit, .. } = &mut self.request;
+        // A worker can also stop while the service keeps running.
+        let is_given_back =
+            *error == ActError::Stopped || (error.is_withdrawn() && caller.is_some());
+        let may_be_awaited = is_given_back
+            && metadata.need == Need::None
+            && self.own.as_ref().is_some_and(|own| runtime.has_other_handler(*caller, own));
+        let admit = || runtime.work.admit(Role::Caller, Cause::PossiblyNested);
+        let Some(renewed) = may_be_awaited.then(admit).flatten() else { return false };
+        *permit = Arc::new(renewed);
+        metadata.need = Need::Possible;
+        true
+    }
+}
+
+impl Try {
+    fn provider(&self) -> Option<&Arc<Provider>> {
+        let Receiver::Remote(provider) = &self.receiver else { return None };
+        Some(provider)
+    }
+
+    fn choice(&self) -> Choice<'_> {
+        let Route { pattern, as_fallback, .. } = &self.route;
+        Choice { pattern, unless_joining: self.unless_joining, as_fallback: *as_fallback }
+    }
+}

@@ -1,0 +1,125 @@
+//! Chooses the pattern for a call.
+
+use std::collections::BTreeMap;
+
+use crate::pattern::Pattern;
+use crate::pattern::compare::Compared;
+use crate::routing::candidates::{Candidates, Constraints, Destination, Local, Offered};
+use crate::routing::ranking::{rank, reachable};
+use crate::routing::route::Route;
+
+/// What happens to a call.
+pub(crate) enum Decision<A, O> {
+    /// It goes to one of this route's providers.
+    Run(Route<A, O>),
+    /// It waits for this route's next worker.
+    Vacant(Route<A, O>),
+    /// It fails, because its pattern has no provider.
+    Absent(Pattern),
+    /// It fails, because its pattern only has providers that the call can't go to.
+    NotAtMember(Pattern),
+    NoMatch,
+}
+
+impl<A, O> Decision<A, O> {
+    pub(crate) fn route(&self) -> Option<&Route<A, O>> {
+        match self {
+            Decision::Run(route) | Decision::Vacant(route) => Some(route),
+            Decision::Absent(_) | Decision::NotAtMember(_) | Decision::NoMatch => None,
+        }
+    }
+
+    pub(crate) fn pattern(&self) -> Option<&Pattern> {
+        match self {
+            Decision::Absent(pattern) | Decision::NotAtMember(pattern) => Some(pattern),
+            _ => self.route().map(|route| &route.pattern),
+        }
+    }
+}
+
+pub(crate) fn choose<A: Clone, O: Offered>(
+    candidates: &Candidates<A, O>,
+    message: &impl Compared,
+    constraints: &Constraints<'_>,
+) -> Decision<A, O> {
+    decide(rank(candidates, message, constraints), candidates, constraints)
+}
+
+/// Returns the local actions that get a call to all: whatever serves each worker's best pattern.
+pub(crate) fn choose_for_workers<'c, A, O>(
+    candidates: &'c Candidates<A, O>,
+    message: &impl Compared,
+    constraints: &Constraints<'_>,
+) -> Vec<&'c Local<A>> {
+    // A caller with its own router only knows of the actions that are on offer.
+    let is_known = |own: &Local<A>| {
+        constraints.may_answer(&own.pattern)
+            || own.name_for(message).is_some_and(|name| !constraints.passed.contains(name))
+    };
+    let mut best_by_worker = BTreeMap::new();
+    reachable(&candidates.local, message, constraints)
+        .filter(|own| !own.is_vacant && is_known(own))
+        .filter(|own| *best_by_worker.entry(own.worker).or_insert(&own.pattern) == &own.pattern)
+        .collect()
+}
+
+/// Applies the rules for absent patterns and fallbacks to a ranking.
+fn decide<A, O: Offered>(
+    ranked: Vec<Route<A, O>>,
+    candidates: &Candidates<A, O>,
+    constraints: &Constraints<'_>,
+) -> Decision<A, O> {
+    let chosen = match constraints.destination {
+        Destination::Incoming { chosen } => chosen,
+        _ => None,
+    };
+    let Some(mut route) = first_or_fallback(ranked) else {
+        let is_missing = |it: &&Pattern| !candidates.local.iter().any(|own| own.goes_by(it));
+        return chosen.filter(is_missing).cloned().map_or(Decision::NoMatch, Decision::NotAtMember);
+    };
+    if !constraints.may_answer(&route.pattern) {
+        return Decision::NoMatch;
+    }
+    if constraints.as_fallback {
+        route = route.into_fallback();
+    }
+    let is_routed = matches!(constraints.destination, Destination::Anywhere | Destination::Shard);
+    if route.is_absent() {
+        let is_elsewhere = !is_routed && candidates.has_provider(&route.pattern);
+        return if is_elsewhere {
+            Decision::NotAtMember(route.pattern)
+        } else {
+            Decision::Absent(route.pattern)
+        };
+    }
+    // A call that has nowhere else to go waits for a worker at its provider.
+    if route.has_handler() || !is_routed {
+        Decision::Run(route)
+    } else if constraints.has_fallback {
+        Decision::Absent(route.pattern)
+    } else {
+        Decision::Vacant(route)
+    }
+}
+
+/// Returns the first of these routes, or if that has no handler, the fallback that comes next.
+fn first_or_fallback<A, O: Offered>(ranked: Vec<Route<A, O>>) -> Option<Route<A, O>> {
+    let mut ranked = ranked.into_iter();
+    let mut best = ranked.next()?;
+    if best.has_handler() {
+        return Some(best);
+    }
+    for fallback in ranked.filter(|route| !route.is_absent()).map(Route::into_fallback) {
+        if fallback.is_absent() {
+            // A call never skips an action.
+            break;
+        }
+        if fallback.has_handler() {
+            return Some(fallback);
+        }
+        if best.is_absent() {
+            best = fallback;
+        }
+    }
+    Some(best)
+}
