@@ -17,3 +17,6 @@ pub(crate) use choose::{Decision, choose, choose_for_workers};
 pub(crate) use ranking::rank;
 pub(crate) use route::Route;
 pub(crate) use select::{Mark, Preferences, Prospect, select};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,248 @@
+//! Runs `tests.json`. `tests/seneca/decisions.test.js` runs the same rows against the Seneca plugin.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use grapevine_cluster::{Name, PeerAddr};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::*;
+use crate::actions::Stance;
+use crate::message::{CallMessage, IntoMessage};
+use crate::pattern::Pattern;
+use crate::pattern::matcher::precedence;
+
+/// The member that makes the decision.
+const HERE: &str = "here";
+/// A service outside the cluster.
+const OUTSIDE: &str = "outside";
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Row {
+    rule: String,
+    actions: Vec<Action>,
+    /// The cluster's records.
+    records: Vec<Pattern>,
+    /// The records under this member's name.
+    own_records: Vec<Pattern>,
+    /// The patterns that this member protects until they have a record.
+    unrecorded: Vec<Pattern>,
+    /// The members that are drained.
+    drains: Vec<String>,
+    message: String,
+    data: Option<Value>,
+    call: Call,
+    /// See [`Row::describe`].
+    expect: String,
+}
+
+#[derive(Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Action {
+    pattern: Pattern,
+    at: Name,
+    #[serde(default)]
+    is: Vec<Trait>,
+    /// The pin behind which a local action is offered.
+    pin: Option<Pattern>,
+    worker: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Trait {
+    Fallback,
+    Vacant,
+    /// Other members can't call it.
+    Private,
+    /// It has refused this call.
+    Refusing,
+    /// It has asked this call to spare it.
+    Joining,
+    /// This call's connection to it has broken once.
+    Broken,
+    InBackoff,
+    /// It is in this member's zone.
+    Near,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Call {
+    to: Option<Name>,
+    shard: Option<String>,
+    all: bool,
+    incoming: bool,
+    chosen: Option<Pattern>,
+    at_least: Option<Pattern>,
+    exact: bool,
+    as_fallback: bool,
+    has_fallback: bool,
+    passed: Vec<Pattern>,
+}
+
+impl Action {
+    fn is(&self, wanted: Trait) -> bool {
+        self.is.contains(&wanted)
+    }
+
+    fn is_here(&self) -> bool {
+        self.at == Name::from(HERE)
+    }
+}
+
+impl Offered for Action {
+    fn peer(&self) -> Option<PeerAddr> {
+        peer_of(&self.at)
+    }
+
+    fn name(&self) -> &Name {
+        &self.at
+    }
+
+    fn stance(&self) -> Stance {
+        if self.is(Trait::Fallback) { Stance::Fallback } else { Stance::Ordinary }
+    }
+
+    fn is_vacant(&self) -> bool {
+        self.is(Trait::Vacant)
+    }
+}
+
+/// All members have the same address, and differ by their names.
+fn peer_of(name: &Name) -> Option<PeerAddr> {
+    (*name != Name::from(OUTSIDE)).then(|| SocketAddr::from(([127, 0, 0, 1], 1)).into())
+}
+
+impl Row {
+    fn candidates(&self, message: &CallMessage) -> Candidates<Action, Action> {
+        let actions = self.actions.iter().filter(|it| it.pattern.accepts(message));
+        let mut local = Vec::from_iter(actions.clone().filter(|it| it.is_here()).map(|it| {
+            let name = it.pin.as_ref().unwrap_or(&it.pattern);
+            Local {
+                action: it.clone(),
+                pattern: it.pattern.clone(),
+                names: Vec::from_iter((!it.is(Trait::Private)).then(|| name.clone())),
+                is_open: !it.is(Trait::Private) && name.matches_fields(message),
+                is_vacant: it.is(Trait::Vacant),
+                is_fallback: it.is(Trait::Fallback),
+                worker: it.worker,
+            }
+        }));
+        local.sort_by(|one, other| precedence(&one.pattern, &other.pattern));
+        let mut offers = BTreeMap::<_, Vec<_>>::new();
+        for action in actions.filter(|it| !it.is_here()) {
+            offers.entry(&action.pattern).or_default().push(action.clone());
+        }
+        let expected = self.records.iter().chain(&self.own_records).chain(&self.unrecorded);
+        for pattern in expected.filter(|it| it.accepts(message)) {
+            offers.entry(pattern).or_default();
+        }
+        let mut known = Vec::from_iter(offers.into_iter().map(|(pattern, offers)| Match {
+            pattern: pattern.clone(),
+            offers: (!offers.is_empty()).then(|| Arc::new(offers)),
+            expected: Expected {
+                by_cluster: self.records.contains(pattern) || self.unrecorded.contains(pattern),
+                by_member: self.own_records.contains(pattern),
+                is_unrecorded: self.unrecorded.contains(pattern),
+            },
+        }));
+        known.sort_by(|one, other| precedence(&one.pattern, &other.pattern));
+        Candidates { local, known }
+    }
+
+    fn constraints(&self) -> Constraints<'_> {
+        let call = &self.call;
+        let destination = match &call.to {
+            Some(name) if *name == Name::from(HERE) => Destination::Here,
+            Some(name) => Destination::Provider { peer: peer_of(name), name: Some(name) },
+            None if call.incoming => Destination::Incoming { chosen: call.chosen.as_ref() },
+            None if call.all => Destination::Here,
+            None if call.shard.is_some() => Destination::Shard,
+            None => Destination::Anywhere,
+        };
+        Constraints {
+            destination,
+            at_least: call.at_least.as_ref(),
+            is_exact: call.exact || call.as_fallback,
+            as_fallback: call.as_fallback,
+            has_fallback: call.has_fallback,
+            passed: &call.passed,
+            passed_here: &[],
+        }
+    }
+
+    fn outcome(&self) -> String {
+        let message = match &self.data {
+            Some(data) => (self.message.as_str(), data).into_message(),
+            None => self.message.as_str().into_message(),
+        };
+        let message = message.unwrap();
+        let candidates = self.candidates(&message);
+        if !self.call.all {
+            return self.describe(choose(&candidates, &message, &self.constraints()));
+        }
+        let workers = choose_for_workers(&candidates, &message, &self.constraints());
+        let describe = |own: &Local<_>| format!("{}: run {}", own.worker.unwrap_or(0), own.pattern);
+        Vec::from_iter(workers.into_iter().map(describe)).join("; ")
+    }
+
+    /// Returns `run PATTERN at NAMES`, where the names are all those that chance may pick, or one
+    /// of the other texts below.
+    fn describe(&self, decision: Decision<Action, Action>) -> String {
+        match decision {
+            Decision::Run(route) => {
+                let picked =
+                    BTreeSet::from_iter((0..32).filter_map(|luck| self.pick(&route, luck)));
+                let verb = if route.as_fallback { "fall back to" } else { "run" };
+                if picked.is_empty() {
+                    return "no provider is left".to_owned();
+                }
+                format!("{verb} {} at {}", route.pattern, Vec::from_iter(picked).join(" or "))
+            }
+            Decision::Vacant(route) => format!("wait for {}", route.pattern),
+            Decision::Absent(pattern) => format!("{pattern} is absent"),
+            Decision::NotAtMember(pattern) => format!("{pattern} is not at that member"),
+            Decision::NoMatch => "no match".to_owned(),
+        }
+    }
+
+    fn pick(&self, route: &Route<Action, Action>, luck: u64) -> Option<String> {
+        let is_routed = self.call.to.is_none() && !self.call.incoming;
+        let actions = route.offers().chain(route.own.iter().map(|own| &own.action));
+        let actions = Vec::from_iter(actions.filter(|it| !is_routed || !it.is(Trait::Vacant)));
+        let prospects = Vec::from_iter(actions.iter().map(|it| self.prospect(it)));
+        let is_sharded = self.call.shard.is_some();
+        let preferences = Preferences { is_sharded, prefers_zone: true, can_wait: false, luck };
+        select(&prospects, preferences).map(|index| actions[index].at.to_string())
+    }
+
+    fn prospect(&self, action: &Action) -> Prospect {
+        let marks = [
+            (Trait::Refusing, Mark::Excluded),
+            (Trait::Joining, Mark::Joining),
+            (Trait::Broken, Mark::Broken),
+        ];
+        let backoff = action.is(Trait::InBackoff).then_some(std::time::Duration::from_secs(1));
+        Prospect {
+            is_local: action.is_here(),
+            is_near: action.is(Trait::Near),
+            is_drained: self.drains.contains(&action.at.to_string()),
+            backoff: backoff.unwrap_or_default(),
+            weight: self.call.shard.as_ref().map_or(0, |key| action.at.weight(key.as_bytes())),
+            mark: marks.into_iter().find(|(it, _)| action.is(*it)).map(|(_, mark)| mark),
+            ..Prospect::default()
+        }
+    }
+}
+
+#[test]
+fn calls_are_routed_as_in_the_table() {
+    let rows: Vec<Row> = serde_json::from_str(include_str!("tests.json")).unwrap();
+    let wrong = rows.iter().filter(|row| row.outcome() != row.expect);
+    let wrong = Vec::from_iter(wrong.map(|row| format!("{}: {}", row.rule, row.outcome())));
+    assert!(!rows.is_empty() && wrong.is_empty(), "{wrong:#?}");
+}
