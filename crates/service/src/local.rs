@@ -220,7 +220,7 @@ impl Job {
         };
         if let Origin::Remote { .. } = self.origin {
             let sample = Sample { side: Side::Provider, time: sync::now() - self.queued, ending };
-            self.runtime.routes.measure(&self.target.pattern, sample);
+            self.runtime.measure(&self.target.pattern, sample);
         }
         timing.log(admission, &self.target.pattern, &self.runtime);
     }

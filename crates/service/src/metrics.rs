@@ -62,7 +62,7 @@ fn write(service: &Service) -> String {
     text.single("service_connections", "gauge", "Open incoming connections.", calls.connections);
     let refused = calls.refused.iter().map(|(reason, count)| (label("reason", reason), *count));
     text.family("service_refused_total", "counter", "Refused messages and connections.", refused);
-    let is_drained = u8::from(service.runtime().routes.is_drained());
+    let is_drained = u8::from(service.runtime().drains.is_drained());
     text.single("service_drained", "gauge", "Whether this member is drained.", is_drained);
     by_pattern(&mut text, &calls.patterns);
     text.0

@@ -14,8 +14,10 @@ use crate::answers::Answers;
 use crate::client::directory::Directory;
 use crate::client::listing::Listing;
 use crate::config::ServiceConfig;
+use crate::drains::Drains;
 use crate::error::ActError;
 use crate::lock::Mutex;
+use crate::meters::Meters;
 use crate::net::budget::MemoryBudget;
 use crate::net::encryption::Keys;
 use crate::pattern::Pattern;
@@ -58,6 +60,8 @@ pub(crate) struct Runtime {
     pub(super) unsent: Arc<MemoryBudget>,
     pub(super) directory: Arc<Directory>,
     pub(super) routes: Routes,
+    pub(super) drains: Arc<Drains>,
+    pub(super) meters: Arc<Meters>,
     pub(super) keys: Keys,
     pub(super) counters: Arc<Counters>,
     pub(super) work: Arc<Work>,
@@ -95,8 +99,12 @@ impl Runtime {
         let (open, ended) = bounded(0);
         let unsent = MemoryBudget::new(config.buffered_bytes);
         let directory = Arc::new(Directory::new(&node, &config, keys.clone(), &counters, &unsent));
+        let drains = Arc::new(Drains::new(&node, directory.clone()));
+        let meters = Arc::new(Meters::default());
         let runtime = Runtime {
-            routes: Routes::new(&node, directory.clone()),
+            routes: Routes::new(&node, directory.clone(), drains.clone(), meters.clone()),
+            drains,
+            meters,
             node,
             extension: Mutex::new(extension),
             addr,

@@ -50,7 +50,7 @@ impl<'a> Place<'a> {
     pub(super) fn is_drained(self, runtime: &Runtime) -> bool {
         match self {
             // An action that others can't call is no replica of theirs.
-            Place::Local(own) => runtime.routes.is_drained() && !own.names.is_empty(),
+            Place::Local(own) => runtime.drains.is_drained() && !own.names.is_empty(),
             Place::Remote(offer) => offer.provider.is_drained(),
         }
     }

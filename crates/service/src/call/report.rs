@@ -39,7 +39,7 @@ pub(super) fn measure(request: &Request, routed_by: Option<&Pattern>, outcome: &
     };
     let Some(pattern) = pattern else { return };
     let time = (sync::now() + request.timeout).saturating_duration_since(request.deadline);
-    request.runtime.routes.measure(pattern, Sample { side: Side::Caller, time, ending });
+    request.runtime.measure(pattern, Sample { side: Side::Caller, time, ending });
 }
 
 /// Records the outcome of a call that began at `begun` for outlier ejection. `health` belongs to one

@@ -2,8 +2,7 @@
 //!
 //! Such a pattern is *expected* until it is retired: it keeps its place in routing without a
 //! provider. `census` finds out which patterns need a record, `writing` makes the records, and
-//! `state` tells the directory which patterns are expected. `drains` are kept beside the records,
-//! and `measuring` keeps meters for the patterns that exist.
+//! `state` tells the directory which patterns are expected.
 
 mod record;
 mod overlaps;
@@ -11,27 +10,25 @@ mod census;
 mod departed;
 mod state;
 mod writing;
-mod drains;
-mod measuring;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use grapevine_cluster::support::ROUTES_PREFIX;
-use grapevine_cluster::{Change, Node, PeerAddr, SharedEntry, SharedKeys, Watch};
+use grapevine_cluster::{Change, Name, Node, PeerAddr, SharedEntry, SharedKeys, Watch};
 use log::Level;
 
 use crate::client::directory::Directory;
+use crate::drains::Drains;
 use crate::lock::Mutex;
 use crate::logging::log_limited;
-use crate::meters::Meters;
+use crate::meters::{Gone, Meters};
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
-use crate::sync::{self, AtomicBool, Ordering, Receiver, Sender, bounded};
+use crate::sync::{self, Receiver, Sender, bounded};
 
 use census::Need;
 pub(crate) use census::Own;
-pub use drains::Drained;
 use record::Record;
 use state::State;
 pub(crate) use writing::WRITE_TIMEOUT;
@@ -45,9 +42,8 @@ pub(crate) struct Routes {
     started: Mutex<BTreeSet<Pattern>>,
     watch: Mutex<Watch<SharedEntry>>,
     state: Mutex<State>,
-    /// The same as in `state`, so that a call usually needn't lock that.
-    meters: Arc<Meters>,
-    is_drained: AtomicBool,
+    /// They are stored under the same prefix, so they share the watch.
+    drains: Arc<Drains>,
     /// Becomes ready when [`Routes::read`] has work to do.
     pub(crate) has_news: Receiver<()>,
     /// Becomes ready when records have changed or are pending.
@@ -65,11 +61,16 @@ pub(crate) enum Private {
 }
 
 impl Routes {
-    pub(crate) fn new(node: &Node, directory: Arc<Directory>) -> Routes {
+    pub(crate) fn new(
+        node: &Node,
+        directory: Arc<Directory>,
+        drains: Arc<Drains>,
+        meters: Arc<Meters>,
+    ) -> Routes {
         let shared = node.shared();
         let watch = shared.watch(ROUTES_PREFIX);
         let (review, needs_review) = bounded(1);
-        let state = State::default();
+        let state = State { meters, ..State::default() };
         let routes = Routes {
             node: node.clone(),
             shared,
@@ -77,9 +78,8 @@ impl Routes {
             started: Mutex::default(),
             has_news: watch.readable().clone(),
             watch: Mutex::new(watch),
-            meters: state.meters.clone(),
             state: Mutex::new(state),
-            is_drained: AtomicBool::new(false),
+            drains,
             needs_review,
             review,
         };
@@ -92,10 +92,7 @@ impl Routes {
     pub(crate) fn read(&self) {
         for change in self.watch.lock().try_iter() {
             let is_removed = matches!(change, Change::Removed(_));
-            if let Some(name) = drains::drained_in(change.entry()) {
-                self.directory.set_drained(&name, !is_removed);
-                self.read_own_drain();
-            }
+            self.drains.apply(&change);
             match Record::of(change.entry()) {
                 Some(record) if is_removed => self.change(|state| state.remove_record(&record)),
                 Some(record) => self.change(|state| state.add_record(record)),
@@ -109,16 +106,7 @@ impl Routes {
         let name = self.node.name().to_string();
         self.change(|state| state.rename(name));
         let _reading = self.watch.lock();
-        self.read_own_drain();
-    }
-
-    fn read_own_drain(&self) {
-        self.is_drained.store(self.directory.is_drained(&self.node.name()), Ordering::Relaxed);
-    }
-
-    /// Whether an operator has taken this member out of service.
-    pub(crate) fn is_drained(&self) -> bool {
-        self.is_drained.load(Ordering::Relaxed)
+        self.drains.read_own();
     }
 
     /// Reads the actions that a member publishes.
@@ -191,6 +179,22 @@ impl Routes {
         is_wanted: impl Fn(&Pattern) -> bool,
     ) -> Option<Pattern> {
         self.state.lock().departed.matching(message).find(|it| is_wanted(it)).cloned()
+    }
+
+    /// Returns the member that has offered a pattern last, if this one has seen it go.
+    pub(crate) fn last_provider(&self, pattern: &Pattern) -> Option<Name> {
+        self.state.lock().departed.get(pattern)?.last_provider
+    }
+
+    /// Tells `read` whether a pattern is gone. It neither comes nor goes meanwhile.
+    pub(crate) fn with_presence<R>(
+        &self,
+        pattern: &Pattern,
+        read: impl FnOnce(Option<Gone>) -> R,
+    ) -> R {
+        let mut state = self.state.lock();
+        let lifetime = state.departed.get(pattern).map(|it| it.lifetime).unwrap_or_default();
+        read((!state.census.has_provider(pattern)).then(|| Gone::after(lifetime)))
     }
 
     /// Returns how many patterns are waiting for a record.

@@ -1,11 +1,10 @@
 //! How a route is stored in the shared table.
 
 use grapevine_cluster::SharedEntry;
-use grapevine_cluster::support::{MAX_KEY_BYTES, ROUTES_PREFIX};
 use serde::{Deserialize, Serialize};
-use siphasher::sip128::SipHasher13;
 
 use crate::pattern::Pattern;
+use crate::route_keys::key_for;
 
 /// Whose calls a record is about.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,12 +50,4 @@ impl Record {
             None => key_for(&self.pattern.to_string()),
         }
     }
-}
-
-/// Returns the shared key with this name, or with its hash if the name is too long.
-pub(super) fn key_for(name: &str) -> String {
-    if ROUTES_PREFIX.len() + name.len() <= MAX_KEY_BYTES {
-        return format!("{ROUTES_PREFIX}{name}");
-    }
-    format!("{ROUTES_PREFIX}#{:032x}", SipHasher13::new().hash(name.as_bytes()).as_u128())
 }

@@ -98,7 +98,7 @@ impl Routes {
     }
 
     /// Applies an operator's write here, and waits until it is safe.
-    pub(super) fn confirm(&self, write: &SharedWrite) -> Result<(), Error> {
+    pub(crate) fn confirm(&self, write: &SharedWrite) -> Result<(), Error> {
         self.read();
         // The last provider may have been the only peer. If the write is lost, no wrong action runs.
         if self.node.members(MemberFilter::alive().without_self()).is_empty() {

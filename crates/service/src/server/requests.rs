@@ -450,7 +450,7 @@ impl Job {
         if let Some(target) = self.targets.first() {
             let sample =
                 Sample { side: Side::Provider, time, ending: meters::Ending::of(&outcome) };
-            runtime.routes.measure(&target.pattern, sample);
+            runtime.measure(&target.pattern, sample);
         }
         let answer = if self.sync { self.answer(&outcome, finished, &runtime) } else { Vec::new() };
         let answer = Arc::new(answer);

@@ -3,24 +3,21 @@
 use log::Level;
 
 use crate::logging::log_limited;
-use crate::meters::{Gone, Sample};
+use crate::meters::Sample;
 use crate::pattern::Pattern;
-use crate::routes::Routes;
+use crate::runtime::Runtime;
 use crate::stats::PatternStats;
 
-impl Routes {
+impl Runtime {
     /// Counts a call for an action's pattern.
     pub(crate) fn measure(&self, pattern: &Pattern, sample: Sample) {
         if self.meters.add(pattern, sample) {
             return;
         }
-        // The lock keeps the pattern from coming or going before it has its meter.
-        let mut state = self.state.lock();
-        let lifetime = state.departed.get(pattern).map(|it| it.lifetime).unwrap_or_default();
-        let gone = (!state.census.has_provider(pattern)).then(|| Gone::after(lifetime));
-        self.meters.open(pattern, gone);
-        let is_counted = self.meters.add(pattern, sample);
-        drop(state);
+        let is_counted = self.routes.with_presence(pattern, |gone| {
+            self.meters.open(pattern, gone);
+            self.meters.add(pattern, sample)
+        });
         if !is_counted {
             log_limited!(
                 Level::Warn,
@@ -32,15 +29,14 @@ impl Routes {
     }
 
     /// Returns the patterns that have had calls or are absent, in sorted order.
-    pub(crate) fn stats(&self) -> Vec<PatternStats> {
+    pub(crate) fn pattern_stats(&self) -> Vec<PatternStats> {
         let mut all = self.meters.read();
-        for pattern in self.absent() {
+        for pattern in self.routes.absent() {
             all.entry(pattern.clone()).or_insert_with(|| PatternStats::new(pattern)).absent = true;
         }
-        let mut state = self.state.lock();
         for (pattern, stats) in &mut all {
-            stats.absent &= !state.is_retired(pattern);
-            stats.last_provider = state.departed.get(pattern).and_then(|it| it.last_provider);
+            stats.absent &= !self.routes.is_retired(pattern);
+            stats.last_provider = self.routes.last_provider(pattern);
         }
         all.into_values().collect()
     }

@@ -1,13 +1,25 @@
 //! The members that an operator has taken out of service. Each is a shared key among the routes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_cluster::support::milliseconds_if_any;
-use grapevine_cluster::{Error, Name, Node, SetOptions, SharedEntry};
+use grapevine_cluster::{
+    Change, Error, Name, Node, SetOptions, SharedEntry, SharedKeys, SharedWrite,
+};
 use serde::{Deserialize, Serialize};
 
-use crate::routes::Routes;
-use crate::routes::record::key_for;
+use crate::client::directory::Directory;
+use crate::route_keys::key_for;
+use crate::sync::{AtomicBool, Ordering};
+
+/// Writes drains, and tells the directory which members are drained.
+pub(crate) struct Drains {
+    node: Node,
+    shared: SharedKeys,
+    directory: Arc<Directory>,
+    is_drained: AtomicBool,
+}
 
 /// A member's drain. Not public API.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -34,13 +46,36 @@ impl Drained {
     }
 }
 
-impl Routes {
-    /// Drains a member, and waits until that is safe. Returns its name. Call it after the join.
-    pub(crate) fn drain(
+impl Drains {
+    pub(crate) fn new(node: &Node, directory: Arc<Directory>) -> Drains {
+        let is_drained = AtomicBool::new(false);
+        Drains { node: node.clone(), shared: node.shared(), directory, is_drained }
+    }
+
+    /// Whether an operator has taken this member out of service.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.is_drained.load(Ordering::Relaxed)
+    }
+
+    /// Takes note of a change among the routes, if it is about a drain.
+    pub(crate) fn apply(&self, change: &Change<SharedEntry>) {
+        if let Some(name) = drained_in(change.entry()) {
+            self.directory.set_drained(&name, !matches!(change, Change::Removed(_)));
+            self.read_own();
+        }
+    }
+
+    /// Call this when this member's name may have changed, but not during [`Drains::apply`].
+    pub(crate) fn read_own(&self) {
+        self.is_drained.store(self.directory.is_drained(&self.node.name()), Ordering::Relaxed);
+    }
+
+    /// Drains a member, and returns its name and the write to confirm. Call it after the join.
+    pub(crate) fn begin(
         &self,
         member: Name,
         Drained { note, ttl }: Drained,
-    ) -> Result<Name, Error> {
+    ) -> Result<(Name, SharedWrite), Error> {
         let name = self.node.member(&member).ok_or(Error::unknown_peer(member))?.name;
         let key = key_of(&name);
         let mut edit = self.shared.edit(&key);
@@ -48,24 +83,23 @@ impl Routes {
             edit = edit.note(note);
         }
         let stored = Stored { drained: name.to_string() };
-        self.confirm(&edit.set_with(&stored, SetOptions::new().ttl(ttl))?)?;
-        Ok(name)
+        Ok((name, edit.set_with(&stored, SetOptions::new().ttl(ttl))?))
     }
 
-    /// Ends a drain, even if its member has been forgotten. Otherwise like [`Routes::drain`].
-    pub(crate) fn undrain(&self, member: Name) -> Result<Name, Error> {
+    /// Ends a drain, even if its member has been forgotten. Otherwise like [`Drains::begin`].
+    pub(crate) fn end(&self, member: Name) -> Result<(Name, SharedWrite), Error> {
         let name = match self.node.member(&member) {
             _ if Drained::of(&self.node, &member).is_some() => member,
             Some(known) => known.name,
             None => return Err(Error::unknown_peer(member)),
         };
-        self.confirm(&self.shared.delete(&key_of(&name))?)?;
-        Ok(name)
+        let write = self.shared.delete(&key_of(&name))?;
+        Ok((name, write))
     }
 }
 
 /// Returns the member that an entry drains, if any.
-pub(super) fn drained_in(entry: &SharedEntry) -> Option<Name> {
+fn drained_in(entry: &SharedEntry) -> Option<Name> {
     let name = Name::from(entry.decode::<Stored>().ok()?.drained.as_str());
     (key_of(&name) == *entry.key).then_some(name)
 }
