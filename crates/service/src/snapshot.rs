@@ -2,6 +2,8 @@
 
 use crate::actions::Target;
 use crate::client::directory::Offer;
+use crate::error::{Miss, Reason};
+use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::routing::{self, Local};
 use crate::runtime::Runtime;
@@ -22,6 +24,20 @@ impl Runtime {
         let known = self.directory.matching(message);
         let targets = self.actions.matching(None, message).into_iter();
         self.with_local(known, targets.flat_map(Target::by_worker), message)
+    }
+
+    /// Returns what to tell a caller if a decision is against its call, and names a pattern.
+    pub(crate) fn miss(&self, decision: &Decision) -> Option<Miss> {
+        match decision {
+            Decision::Absent(pattern) => Some(self.absence(pattern.clone())),
+            Decision::NotAtMember(pattern) => Some(Miss::new(pattern.clone(), Reason::NotAtMember)),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn absence(&self, pattern: Pattern) -> Miss {
+        let last_provider = self.routes.last_provider(&pattern);
+        Miss::new(pattern, Reason::Absent { last_provider })
     }
 
     fn with_local(

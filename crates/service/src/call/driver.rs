@@ -14,7 +14,7 @@ use crate::call::report;
 use crate::call::request::Request;
 use crate::client::connection::Reply;
 use crate::client::provider::{Provider, SentAhead};
-use crate::error::{ActError, Miss};
+use crate::error::ActError;
 use crate::lock::Oneshot;
 use crate::logging::log_limited;
 use crate::net::budget::SMALL;
@@ -258,20 +258,15 @@ impl Driver {
     fn give_up(&mut self, decision: Decision) -> State {
         let request = &self.request;
         let fields = request.fields();
-        let miss = match decision {
-            Decision::Absent(pattern) | Decision::NotAtMember(pattern) => {
-                Some(Miss::absent(pattern))
-            }
-            _ => None,
-        };
-        let miss = miss.map(|miss| miss.into_error(fields.shown()));
+        let miss = request.runtime.miss(&decision).map(|miss| miss.into_error(fields.shown()));
         let error = std::mem::take(&mut self.history).conclude(miss).unwrap_or_else(|| {
             // Name the pattern that would have taken the call, if this member has seen it go.
             let constraints = request.constraints();
             let is_wanted =
                 |it: &Pattern| constraints.may_answer(it) && !constraints.skips_here(it);
             let departed = request.runtime.routes.departed(&fields, is_wanted);
-            let miss = departed.map(|pattern| Box::new(Miss::departed(pattern)));
+            let miss =
+                departed.map(|pattern| Box::new(request.runtime.absence(pattern).unrecorded()));
             ActError::NotFound { message: fields.shown(), miss }
         });
         match (&error, &request.default) {

@@ -77,8 +77,16 @@ impl Request {
 
     /// Converts the error that a provider has sent.
     pub(super) fn error_of(&self, error: WireError, provider: &Provider) -> ActError {
-        let is_not_run = error.is_not_run(&self.fields());
-        error.into_error(is_not_run, &provider.addr, self.timeout, self.message.len())
+        let fields = self.fields();
+        let is_not_run = error.is_not_run(&fields);
+        match error.into_error(is_not_run, &provider.addr, self.timeout, self.message.len()) {
+            // The provider only says that it lacks the pattern.
+            ActError::NotFound { message, miss: Some(miss) } => {
+                let decision = self.runtime.candidates(self.caller, &fields).lack(miss.pattern);
+                ActError::NotFound { message, miss: self.runtime.miss(&decision).map(Box::new) }
+            }
+            error => error,
+        }
     }
 
     pub(super) fn local_call(&self) -> LocalCall<'_> {

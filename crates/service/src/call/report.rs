@@ -8,7 +8,7 @@ use log::Level;
 use crate::call::place::Place;
 use crate::call::request::Request;
 use crate::client::provider::Provider;
-use crate::error::{ActError, code};
+use crate::error::{ActError, Reason, code};
 use crate::logging::log_limited;
 use crate::meters::{Ending, Sample, Side};
 use crate::outliers::{Decision, Health, Verdict};
@@ -34,7 +34,11 @@ pub(super) fn measure(request: &Request, routed_by: Option<&Pattern>, outcome: &
     let (pattern, ending) = match outcome {
         // The caller's call goes on.
         Err(ActError::NotFound { .. }) if request.has_fallback => return,
-        Err(ActError::NotFound { miss: Some(miss), .. }) => (Some(&miss.pattern), Ending::Absent),
+        Err(ActError::NotFound { miss: Some(miss), .. }) => match miss.reason {
+            Reason::Absent { .. } => (Some(&miss.pattern), Ending::Absent),
+            // That says nothing about the pattern's providers.
+            Reason::NotAtMember => return,
+        },
         _ => (routed_by, Ending::of(outcome)),
     };
     let Some(pattern) = pattern else { return };
@@ -106,7 +110,9 @@ pub(super) fn log_answer(
 
 /// Logs how a call has ended, unless the error is the application's own.
 pub(super) fn log_error(request: &Request, routed_by: Option<&Pattern>, error: &ActError) {
-    if let ActError::NotFound { miss: Some(miss), .. } = error {
+    if let ActError::NotFound { miss: Some(miss), .. } = error
+        && miss.reason != Reason::NotAtMember
+    {
         let level = if request.has_fallback { Level::Debug } else { Level::Warn };
         log_limited!(
             level,

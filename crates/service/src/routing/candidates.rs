@@ -115,7 +115,7 @@ impl<A, O: Offered> Candidates<A, O> {
     }
 
     /// Whether any member has an action for a pattern, or is about to get another worker for it.
-    pub(crate) fn has_provider(&self, pattern: &Pattern) -> bool {
+    pub(super) fn has_provider(&self, pattern: &Pattern) -> bool {
         let known = self.known.iter().filter(|it| it.pattern == *pattern);
         known.flat_map(Match::offers).any(|offer| offer.peer().is_some())
             || self.local.iter().any(|own| own.goes_by(pattern))

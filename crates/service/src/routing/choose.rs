@@ -37,6 +37,17 @@ impl<A, O> Decision<A, O> {
     }
 }
 
+impl<A, O: Offered> Candidates<A, O> {
+    /// Returns the decision for a call whose only destination lacks its pattern.
+    pub(crate) fn lack(&self, pattern: Pattern) -> Decision<A, O> {
+        if self.has_provider(&pattern) {
+            Decision::NotAtMember(pattern)
+        } else {
+            Decision::Absent(pattern)
+        }
+    }
+}
+
 pub(crate) fn choose<A: Clone, O: Offered>(
     candidates: &Candidates<A, O>,
     message: &impl Compared,
@@ -85,11 +96,10 @@ fn decide<A, O: Offered>(
     }
     let is_routed = matches!(constraints.destination, Destination::Anywhere | Destination::Shard);
     if route.is_absent() {
-        let is_elsewhere = !is_routed && candidates.has_provider(&route.pattern);
-        return if is_elsewhere {
-            Decision::NotAtMember(route.pattern)
-        } else {
+        return if is_routed {
             Decision::Absent(route.pattern)
+        } else {
+            candidates.lack(route.pattern)
         };
     }
     // A call that has nowhere else to go waits for a worker at its provider.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::error::{ActError, Failure, Miss, NO_DETAILS, NOT_A_RESULT, code};
+use crate::error::{ActError, Failure, Miss, NO_DETAILS, NOT_A_RESULT, Reason, code};
 use crate::fields::Fields;
 use crate::json;
 use crate::message::Message;
@@ -210,7 +210,9 @@ impl WireError {
                 let shown = "the message".to_owned();
                 let absent = self.error.get("details").and_then(|it| text_at(it, "absent"));
                 match absent.and_then(|text| Pattern::from_canonical(text).ok()) {
-                    Some(pattern) => Miss::absent(pattern).into_error(shown),
+                    Some(pattern) => {
+                        Miss::new(pattern, Reason::Absent { last_provider: None }).into_error(shown)
+                    }
                     None => ActError::not_found(shown),
                 }
             }

@@ -11,7 +11,7 @@ use crate::actions::{Action, Delivery, Target};
 use crate::answers::Key;
 use crate::config::LONGEST;
 use crate::context::{Context, Metadata};
-use crate::error::{ActError, Miss, code};
+use crate::error::{ActError, code};
 use crate::local::{self, LocalCall, Origin, Timing};
 use crate::logging::log_limited;
 use crate::meters::{self, Sample, Side};
@@ -27,6 +27,7 @@ use crate::runtime::Runtime;
 use crate::seneca::{self, Envelope, Mode, Outcome, Request};
 use crate::server::ServerKind;
 use crate::server::caller::{Caller, Stage};
+use crate::snapshot::Route;
 use crate::stats::count;
 use crate::sync;
 use crate::work::{Cause, Need, Permit, Role};
@@ -301,15 +302,16 @@ impl<'a> Requests<'a> {
             let workers = routing::choose_for_workers(&candidates, &fields, &constraints);
             workers.into_iter().map(|own| own.action.clone()).collect()
         } else {
-            match routing::choose(&runtime.candidates(None, &fields), &fields, &constraints) {
-                Decision::Run(route) | Decision::Vacant(route) => Vec::from_iter(route.target()),
+            let decision =
+                routing::choose(&runtime.candidates(None, &fields), &fields, &constraints);
+            if metadata.is_routed && matches!(decision, Decision::NotAtMember(_)) {
                 // The caller looks for another provider.
-                Decision::NotAtMember(_) if metadata.is_routed => return Err(ActError::vacant()),
-                Decision::NotAtMember(pattern) | Decision::Absent(pattern) => {
-                    return Err(Miss::absent(pattern).into_error(fields.shown()));
-                }
-                Decision::NoMatch => Vec::new(),
+                return Err(ActError::vacant());
             }
+            if let Some(miss) = runtime.miss(&decision) {
+                return Err(miss.into_error(fields.shown()));
+            }
+            Vec::from_iter(decision.route().and_then(Route::target))
         };
         let action = targets.first().ok_or_else(not_found)?.action.clone();
         let cause = if request.sync { Cause::New } else { Cause::Unconfirmed };

@@ -155,3 +155,26 @@ fn metrics_of_a_thousand_patterns_stay_under_a_megabyte() {
     assert_eq!(metrics.lines().filter(|line| line.contains("billing")).count(), 7_000);
     assert!(metrics.len() < 1_000_000, "{} bytes", metrics.len());
 }
+
+#[test]
+fn pattern_that_only_the_called_member_lacks_is_not_counted_as_absent() {
+    let _others = with_others();
+    let (general, specific) = general_and_specific();
+    for caller in [&general, &specific] {
+        let error = caller.call(DRY).to(general.node().addr()).send::<Value>().unwrap_err();
+        assert_eq!(error.details(), Some(&json!({ "absent": DRY })));
+        assert!(error.is_not_run() && !error.to_string().contains("retire"), "{error}");
+        assert!(stats_of(caller, DRY).is_none());
+    }
+}
+
+#[test]
+fn error_for_an_absent_pattern_names_its_last_provider() {
+    let _others = with_others();
+    let (general, specific) = general_and_specific();
+    let name = specific.node().name();
+    specific.leave(LONG).unwrap();
+    becomes_absent(&general);
+    let error = general.act::<Value>(DRY).unwrap_err();
+    assert!(error.to_string().contains(&format!("({name} offered it last)")), "{error}");
+}
