@@ -20,7 +20,7 @@ use crate::lock::Oneshot;
 use crate::logging::log_limited;
 use crate::pattern::Pattern;
 use crate::routing::{self, Constraints, Destination, Mark};
-use crate::seneca::{self, Choice, Outcome};
+use crate::seneca::{self, Outcome, Routing};
 use crate::snapshot::Candidates;
 use crate::sync;
 use crate::threads;
@@ -108,12 +108,34 @@ fn ask_everyone(request: &Arc<Request>) -> Result<Vec<Answer<String>>, ActError>
     let fields = request.fields();
     let candidates = runtime.candidates_for_all(&fields);
     let constraints = Constraints { destination: Destination::Here, ..request.constraints() };
+    let refusal = |decision| Some(runtime.miss(&decision)?.into_error(fields.shown()));
     let call = request.local_call();
-    let workers = routing::choose_for_workers(&candidates, &fields, &constraints);
-    let here = Vec::from_iter(workers.iter().map(|own| call.start(own.action.clone())));
+    let mut here = Vec::new();
+    let mut refused_here = Vec::new();
+    for (own, decision) in routing::choose_for_workers(&candidates, &fields, &constraints) {
+        match refusal(decision) {
+            Some(error) => refused_here.push(Err(error)),
+            None => here.push(call.start(own.action.clone())),
+        }
+    }
+    let recorded = candidates.known.iter().filter(|it| it.expected.by_cluster);
+    let protected = recorded.map(|it| it.pattern.clone()).take(seneca::MAX_PATTERNS);
+    let protected = (!constraints.is_for_observers).then(|| protected.collect());
     let mut elsewhere = Vec::new();
     for (pattern, provider) in providers(&candidates, constraints.passed) {
-        elsewhere.push((start(request, pattern, provider), pattern, provider));
+        // A service outside the cluster can't decide for itself.
+        let is_decided_here = provider.peer.is_none() && !constraints.is_for_observers;
+        let destination = Destination::Provider { peer: None, name: Some(&provider.name) };
+        let decide =
+            || routing::choose(&candidates, &fields, &Constraints { destination, ..constraints });
+        let outcomes = Oneshot::new();
+        match is_decided_here.then(decide).and_then(refusal) {
+            Some(error) => outcomes.give(vec![Err(error)]),
+            None => {
+                start(request, pattern.clone(), provider.clone(), protected.clone(), &outcomes);
+            }
+        }
+        elsewhere.push((outcomes, pattern, provider));
     }
 
     let mut answers = Vec::new();
@@ -124,9 +146,9 @@ fn ask_everyone(request: &Arc<Request>) -> Result<Vec<Answer<String>>, ActError>
         }
         answers.push(answer);
     };
-    for result in local::wait_for_all(here) {
+    for result in local::wait_for_all(here).into_iter().chain(refused_here) {
         let answer = Answer { peer: Some(runtime.node.addr()), name: runtime.node.name(), result };
-        add(workers.first().map(|own| &own.pattern), answer);
+        add(candidates.local.first().map(|own| &own.pattern), answer);
     }
     for (outcomes, pattern, provider) in elsewhere {
         let timed_out = || vec![Err(request.timed_out())];
@@ -160,24 +182,22 @@ fn providers<'c>(
 /// Calls a provider on a dedicated thread, so that a hung provider doesn't hold up the rest.
 fn start(
     request: &Arc<Request>,
-    pattern: &Pattern,
-    provider: &Arc<Provider>,
-) -> Arc<Oneshot<Vec<Outcome>>> {
-    let outcomes = Oneshot::new();
+    pattern: Pattern,
+    provider: Arc<Provider>,
+    protected: Option<Arc<[Pattern]>>,
+    outcomes: &Arc<Oneshot<Vec<Outcome>>>,
+) {
     let work = {
         let request = request.clone();
-        let pattern = pattern.clone();
-        let provider = provider.clone();
         let outcomes = outcomes.clone();
         move || {
-            let answers = ask(&request, &pattern, &provider);
+            let answers = ask(&request, &pattern, &provider, protected.as_deref());
             outcomes.give(answers.unwrap_or_else(|error| vec![Err(error)]));
         }
     };
     if threads::spawn("call", work).is_err() {
         outcomes.give(vec![Err(request.runtime.overloaded())]);
     }
-    outcomes
 }
 
 /// Calls a provider, and returns one outcome for each of its handlers.
@@ -185,12 +205,12 @@ fn ask(
     request: &Request,
     pattern: &Pattern,
     provider: &Arc<Provider>,
+    protected: Option<&[Pattern]>,
 ) -> Result<Vec<Outcome>, ActError> {
     let stop = Stop { pattern: pattern.clone(), provider: Some(provider.clone()) };
-    let choice = Choice { pattern, unless_joining: false, as_fallback: false };
     let mut history = History::default();
     while history.mark(pattern, Some(provider)).is_none_or(Mark::allows_try) {
-        match request.try_provider(provider, choice, None) {
+        match request.try_provider(provider, pattern, protected.map(Routing::Protected), None) {
             Break(outcome) => return read_outcomes(request, provider, outcome?),
             Continue(setback) => history.note(&stop, setback, sync::now()),
         }

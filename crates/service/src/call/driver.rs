@@ -21,7 +21,7 @@ use crate::net::budget::SMALL;
 use crate::outliers::Health;
 use crate::pattern::Pattern;
 use crate::routing::Mark;
-use crate::seneca::{Choice, Mode, Outcome};
+use crate::seneca::{Choice, Mode, Outcome, Routing};
 use crate::snapshot::{Decision, Route};
 use crate::sync;
 use crate::work::{Cause, Need, Role};
@@ -102,7 +102,9 @@ impl Driver {
         }
         let decision = request.choose();
         let mut first = self.next_try(&decision)?;
-        first.sent = first.provider().and_then(|it| self.request.send_ahead(it, first.choice()));
+        first.sent = first
+            .provider()
+            .and_then(|it| self.request.send_ahead(it, first.routing(&self.request)));
         let reply = first.sent.as_ref().map(|sent| sent.pending.reply.clone());
         self.remember(&decision);
         self.state = State::Sending(first);
@@ -186,7 +188,9 @@ impl Driver {
         }
         let tried = request.wait(|| match &next.receiver {
             Receiver::Local(target) => request.try_here(target.clone()),
-            Receiver::Remote(provider) => request.try_provider(provider, next.choice(), sent),
+            Receiver::Remote(provider) => {
+                request.try_provider(provider, &next.route.pattern, next.routing(request), sent)
+            }
         });
         let setback = match tried {
             Break(outcome) => {
@@ -308,8 +312,10 @@ impl Try {
         Some(provider)
     }
 
-    fn choice(&self) -> Choice<'_> {
+    fn routing(&self, request: &Request) -> Option<Routing<'_>> {
         let Route { pattern, as_fallback, .. } = &self.route;
-        Choice { pattern, unless_joining: self.unless_joining, as_fallback: *as_fallback }
+        let choice =
+            Choice { pattern, unless_joining: self.unless_joining, as_fallback: *as_fallback };
+        request.metadata.is_routed.then_some(Routing::Chosen(choice))
     }
 }

@@ -14,7 +14,7 @@ use crate::config::with_time_to_answer;
 use crate::error::{ActError, code};
 use crate::local::{LocalCall, Origin};
 use crate::pattern::Pattern;
-use crate::seneca::{self, Choice, Mode, Outcome, WireError};
+use crate::seneca::{self, Mode, Outcome, Routing, WireError};
 use crate::sync;
 
 /// How much earlier than its caller a provider may time out, due to rounding and clock drift.
@@ -40,21 +40,30 @@ impl Request {
     }
 
     /// Sends the request, if that takes no waiting. [`Request::try_provider`] has to follow.
-    pub(super) fn send_ahead(&self, provider: &Provider, choice: Choice<'_>) -> Option<SentAhead> {
-        provider.send_ahead(self.deadline, self.awaited_from(provider), self.line(provider, choice))
+    pub(super) fn send_ahead(
+        &self,
+        provider: &Provider,
+        routing: Option<Routing<'_>>,
+    ) -> Option<SentAhead> {
+        provider.send_ahead(
+            self.deadline,
+            self.awaited_from(provider),
+            self.line(provider, routing),
+        )
     }
 
     /// Sends the request, unless it was `sent` ahead, and waits for the reply.
     pub(super) fn try_provider(
         &self,
         provider: &Arc<Provider>,
-        choice: Choice<'_>,
+        pattern: &Pattern,
+        routing: Option<Routing<'_>>,
         sent: Option<SentAhead>,
     ) -> Tried {
-        let line = || self.line(provider, choice);
+        let line = || self.line(provider, routing);
         let error = match provider.call(self.deadline, self.awaited_from(provider), sent, line) {
             Reply::Result(result) => return Break(Ok(result)),
-            Reply::Error(error) => return self.on_error(error, provider, choice.pattern),
+            Reply::Error(error) => return self.on_error(error, provider, pattern),
             Reply::Dropped(problem) => ActError::invalid_result(problem.to_owned()),
             Reply::TooLong(len) => {
                 ActError::MessageTooLarge { len, limit: self.runtime.config.message_bytes }
@@ -135,7 +144,7 @@ impl Request {
     }
 
     /// Serializes the request, using the remaining time as its timeout.
-    fn line(&self, provider: &Provider, choice: Choice<'_>) -> String {
+    fn line(&self, provider: &Provider, routing: Option<Routing<'_>>) -> String {
         let now = sync::now();
         let time_left = self.deadline.saturating_duration_since(now);
         let (mode, timeout) = match provider.peer {
@@ -147,8 +156,8 @@ impl Request {
         };
         let sent = self.runtime.milliseconds(now);
         // A service outside the cluster has its own patterns behind the pin that we know it by.
-        let chosen = Some(choice).filter(|_| self.metadata.is_routed && provider.peer.is_some());
+        let routing = routing.filter(|_| provider.peer.is_some());
         let instance = &self.runtime.instance;
-        seneca::request(instance, sent, mode, timeout, &self.metadata, chosen, &self.message)
+        seneca::request(instance, sent, mode, timeout, &self.metadata, routing, &self.message)
     }
 }

@@ -70,6 +70,7 @@ impl Request {
             is_exact: self.metadata.is_exact,
             as_fallback: self.as_fallback && self.metadata.is_routed,
             has_fallback: self.has_fallback,
+            is_for_observers: self.mode.is_for_all() && self.at_least.is_some(),
             passed: &self.metadata.passed,
             passed_here: &self.metadata.passed_here,
         }

@@ -74,6 +74,9 @@ pub(crate) struct Constraints<'a> {
     pub(crate) as_fallback: bool,
     /// The caller has a fallback of its own, so a pattern without a handler is absent at once.
     pub(crate) has_fallback: bool,
+    /// It is a call to all whose receivers overlap on purpose, as Seneca's observers do, so no
+    /// pattern hides another.
+    pub(crate) is_for_observers: bool,
     /// The patterns whose actions have passed the call on.
     pub(crate) passed: &'a [Pattern],
     /// Like `passed`, but only for this member's actions.
@@ -112,6 +115,17 @@ impl<A, O: Offered> Candidates<A, O> {
             expected.offers = None;
         }
         self
+    }
+
+    /// Adds a record that a caller knows of, and that a joining member may not have yet.
+    pub(crate) fn add_record(&mut self, pattern: Pattern) {
+        let place = self.known.binary_search_by(|it| precedence(&it.pattern, &pattern));
+        let place = place.unwrap_or_else(|place| {
+            self.known
+                .insert(place, Match { pattern, offers: None, expected: Expected::default() });
+            place
+        });
+        self.known[place].expected.by_cluster = true;
     }
 
     /// Whether any member has an action for a pattern, or is about to get another worker for it.

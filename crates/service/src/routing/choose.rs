@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
 use crate::routing::candidates::{Candidates, Constraints, Destination, Local, Offered};
-use crate::routing::ranking::{rank, reachable};
+use crate::routing::ranking::{behind_protection, rank, reachable};
 use crate::routing::route::Route;
 
 /// What happens to a call.
@@ -56,21 +56,34 @@ pub(crate) fn choose<A: Clone, O: Offered>(
     decide(rank(candidates, message, constraints), candidates, constraints)
 }
 
-/// Returns the local actions that get a call to all: whatever serves each worker's best pattern.
-pub(crate) fn choose_for_workers<'c, A, O>(
+/// Decides a call to all for whatever serves each local worker's best pattern, as if the call had
+/// named that worker.
+pub(crate) fn choose_for_workers<'c, A: Clone, O: Offered>(
     candidates: &'c Candidates<A, O>,
     message: &impl Compared,
     constraints: &Constraints<'_>,
-) -> Vec<&'c Local<A>> {
+) -> Vec<(&'c Local<A>, Decision<A, O>)> {
     // A caller with its own router only knows of the actions that are on offer.
     let is_known = |own: &Local<A>| {
         constraints.may_answer(&own.pattern)
             || own.name_for(message).is_some_and(|name| !constraints.passed.contains(name))
     };
+    let decision = |own: &Local<A>| {
+        let route = Route::local(own.clone());
+        if constraints.is_for_observers {
+            return Decision::Run(route);
+        }
+        decide(
+            behind_protection(vec![route], candidates, message, constraints),
+            candidates,
+            constraints,
+        )
+    };
     let mut best_by_worker = BTreeMap::new();
     reachable(&candidates.local, message, constraints)
         .filter(|own| !own.is_vacant && is_known(own))
         .filter(|own| *best_by_worker.entry(own.worker).or_insert(&own.pattern) == &own.pattern)
+        .map(|own| (own, decision(own)))
         .collect()
 }
 

@@ -75,6 +75,9 @@ struct Call {
     to: Option<Name>,
     shard: Option<String>,
     all: bool,
+    observers: bool,
+    /// The records that a call to all has brought along.
+    protected: Vec<Pattern>,
     incoming: bool,
     chosen: Option<Pattern>,
     at_least: Option<Pattern>,
@@ -151,7 +154,11 @@ impl Row {
             },
         }));
         known.sort_by(|one, other| precedence(&one.pattern, &other.pattern));
-        Candidates { local, known }
+        let mut candidates = Candidates { local, known };
+        for pattern in &self.call.protected {
+            candidates.add_record(pattern.clone());
+        }
+        candidates
     }
 
     fn constraints(&self) -> Constraints<'_> {
@@ -170,6 +177,7 @@ impl Row {
             is_exact: call.exact || call.as_fallback,
             as_fallback: call.as_fallback,
             has_fallback: call.has_fallback,
+            is_for_observers: call.observers,
             passed: &call.passed,
             passed_here: &[],
         }
@@ -186,7 +194,13 @@ impl Row {
             return self.describe(choose(&candidates, &message, &self.constraints()));
         }
         let workers = choose_for_workers(&candidates, &message, &self.constraints());
-        let describe = |own: &Local<_>| format!("{}: run {}", own.worker.unwrap_or(0), own.pattern);
+        let describe = |(own, decision): (&Local<_>, _)| {
+            format!(
+                "{}: {}",
+                own.worker.unwrap_or(0),
+                self.describe(decision).replace(" at here", "")
+            )
+        };
         Vec::from_iter(workers.into_iter().map(describe)).join("; ")
     }
 

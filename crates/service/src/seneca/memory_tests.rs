@@ -68,7 +68,8 @@ fn full_request() -> Vec<u8> {
     let time = Duration::from_secs(1);
     let mode = Some(Mode::Tell);
     let choice = Choice { pattern: &pattern, unless_joining: true, as_fallback: true };
-    let mut line = request("other", 0, mode, time, &metadata, Some(choice), r#"{"a":1}"#);
+    let mut line =
+        request("other", 0, mode, time, &metadata, Some(Routing::Chosen(choice)), r#"{"a":1}"#);
     restrict(&mut line, time, Some(r#"["cluster"]"#));
     with_id("1", &line)
 }

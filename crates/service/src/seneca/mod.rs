@@ -30,8 +30,8 @@ const TRACK_BYTES: usize = 4 << 10;
 /// The maximum length of a time in milliseconds, as text.
 const TIME_BYTES: usize = 32;
 
-/// The maximum number of patterns whose actions passed a call on.
-const MAX_PASSED: usize = 64;
+/// The maximum number of patterns in one of a request's lists.
+pub(crate) const MAX_PATTERNS: usize = 64;
 /// The maximum length of a field that we parse ourselves, as JSON. The longest pattern without
 /// escapes takes half of this.
 const FIELD_BYTES: usize = 64 << 10;
@@ -99,6 +99,15 @@ impl Mode {
     }
 }
 
+/// What a request tells a member about its routing.
+#[derive(Clone, Copy)]
+pub(crate) enum Routing<'a> {
+    Chosen(Choice<'a>),
+    /// In a call to all, no worker may run an action that a protected pattern hides. These are the
+    /// ones that the caller knows of.
+    Protected(&'a [Pattern]),
+}
+
 /// How a caller has chosen a provider.
 #[derive(Clone, Copy)]
 pub(crate) struct Choice<'a> {
@@ -130,6 +139,7 @@ pub(crate) struct Request<'a> {
     chosen: Option<&'a str>,
     exact: bool,
     passed: Option<&'a str>,
+    protected: Option<&'a str>,
     pattern_keys: Option<&'a str>,
 }
 
@@ -177,6 +187,13 @@ pub(crate) fn is_transaction_id(id: &str) -> bool {
 /// Counts the elements of a JSON list without allocating. Anything else has none.
 fn list_len(text: &str) -> usize {
     serde_json::from_str::<Vec<IgnoredAny>>(text).map_or(0, |list| list.len())
+}
+
+fn read_patterns(field: &str, list: &str) -> Result<Vec<Pattern>, String> {
+    if list_len(list) > MAX_PATTERNS {
+        return Err(format!("`{field}` has more than {MAX_PATTERNS} patterns"));
+    }
+    serde_json::from_str(list).map_err(|error| format!("`{field}`: {}", problem(&error)))
 }
 
 /// Removes the quotes of a JSON string.
@@ -282,7 +299,7 @@ impl<'a> Request<'a> {
         let Some(mode) = Mode::from_json(line.get("mode")) else {
             return refuse("invalid_mode", "`mode` must be \"tell\", \"act_all\" or \"tell_all\"");
         };
-        for name in ["chosen", "passed", "pattern_keys", "receiver", "timeout"] {
+        for name in ["chosen", "passed", "pattern_keys", "protected", "receiver", "timeout"] {
             if line.get(name).is_some_and(|field| field.len() > FIELD_BYTES) {
                 let problem = format!("`{name}` is longer than {FIELD_BYTES} bytes");
                 return refuse(code::INVALID_MESSAGE, &problem);
@@ -305,6 +322,7 @@ impl<'a> Request<'a> {
             chosen: line.get("chosen"),
             exact: line.get("exact") == Some("true"),
             passed: line.get("passed"),
+            protected: line.get("protected"),
             pattern_keys: line.get("pattern_keys"),
         })
     }
@@ -325,18 +343,18 @@ impl<'a> Request<'a> {
             .map_err(|error| format!("`chosen`: {}", problem(&error)))
     }
 
+    /// Reads the patterns of [`Routing::Protected`], if the caller asks for that.
+    pub(crate) fn protected(&self) -> Result<Option<Vec<Pattern>>, String> {
+        self.protected.map(|list| read_patterns("protected", list)).transpose()
+    }
+
     /// Reads the metadata that accompanies the message.
     pub(crate) fn metadata(
         &self,
         message: &Fields<'_>,
         budget: &MemoryBudget,
     ) -> Result<Metadata, String> {
-        let passed = self.passed.unwrap_or("[]");
-        if list_len(passed) > MAX_PASSED {
-            return Err(format!("`passed` has more than {MAX_PASSED} patterns"));
-        }
-        let passed = serde_json::from_str(passed)
-            .map_err(|error| format!("`passed`: {}", problem(&error)))?;
+        let passed = read_patterns("passed", self.passed.unwrap_or("[]"))?;
         let pattern_keys: Option<Vec<String>> =
             serde_json::from_str(self.pattern_keys.unwrap_or("null"))
                 .map_err(|error| format!("`pattern_keys`: {}", problem(&error)))?;
@@ -367,7 +385,7 @@ pub(crate) fn request(
     mode: Option<Mode>,
     timeout: Duration,
     metadata: &Metadata,
-    chosen: Option<Choice<'_>>,
+    routing: Option<Routing<'_>>,
     act: &str,
 ) -> String {
     let Metadata { transaction, custom, passed, .. } = metadata;
@@ -383,7 +401,13 @@ pub(crate) fn request(
         push(&mut line, &[r#","mode":"#, mode]);
     }
     // Serializing strings does not fail.
-    if let Some(Choice { pattern, unless_joining, as_fallback }) = chosen {
+    if let Some(Routing::Protected(patterns)) = routing {
+        push(
+            &mut line,
+            &[r#","protected":"#, &serde_json::to_string(patterns).unwrap_or_default()],
+        );
+    }
+    if let Some(Routing::Chosen(Choice { pattern, unless_joining, as_fallback })) = routing {
         push(&mut line, &[r#","chosen":"#, &serde_json::to_string(pattern).unwrap_or_default()]);
         if metadata.is_exact {
             line.push_str(r#","exact":true"#);

@@ -1,7 +1,8 @@
 //! Accepts connections from callers, limits their number, and closes them.
 
 pub(crate) mod caller;
-pub(crate) mod requests;
+pub(crate) mod receivers;
+mod requests;
 
 use std::collections::{HashMap, VecDeque};
 use std::io;

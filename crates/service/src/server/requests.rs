@@ -22,12 +22,12 @@ use crate::net::lines::{BUDGET_TIMEOUT, Ending, Line, Lines};
 use crate::net::outbox::Unsent;
 use crate::net::pieces::LineRefused;
 use crate::pool::{Admission, Task};
-use crate::routing::{self, Constraints, Decision, Destination};
+use crate::routing::{Constraints, Destination};
 use crate::runtime::Runtime;
 use crate::seneca::{self, Envelope, Mode, Outcome, Request};
 use crate::server::ServerKind;
 use crate::server::caller::{Caller, Stage};
-use crate::snapshot::Route;
+use crate::server::receivers::Receivers;
 use crate::stats::count;
 use crate::sync;
 use crate::work::{Cause, Need, Permit, Role};
@@ -290,30 +290,20 @@ impl<'a> Requests<'a> {
         let pins = runtime.config.pins.iter();
         metadata.pins = pins.filter(|pin| pin.matches_fields(&fields)).cloned().collect();
         let not_found = || ActError::not_found(fields.shown());
+        let protected = request.protected().map_err(unreadable)?;
         let constraints = Constraints {
             destination: Destination::Incoming { chosen: chosen.as_ref() },
             is_exact: metadata.is_exact,
             as_fallback: request.as_fallback && metadata.is_routed,
+            is_for_observers: protected.is_none(),
             passed: &metadata.passed,
             ..Constraints::default()
         };
-        let targets = if request.mode.is_for_all() {
-            let candidates = runtime.candidates_for_all(&fields);
-            let workers = routing::choose_for_workers(&candidates, &fields, &constraints);
-            workers.into_iter().map(|own| own.action.clone()).collect()
+        let Receivers { action, targets, refusals } = if request.mode.is_for_all() {
+            Receivers::all(runtime, &fields, &constraints, protected.unwrap_or_default())?
         } else {
-            let decision =
-                routing::choose(&runtime.candidates(None, &fields), &fields, &constraints);
-            if metadata.is_routed && matches!(decision, Decision::NotAtMember(_)) {
-                // The caller looks for another provider.
-                return Err(ActError::vacant());
-            }
-            if let Some(miss) = runtime.miss(&decision) {
-                return Err(miss.into_error(fields.shown()));
-            }
-            Vec::from_iter(decision.route().and_then(Route::target))
+            Receivers::one(runtime, &fields, &constraints)?
         };
-        let action = targets.first().ok_or_else(not_found)?.action.clone();
         let cause = if request.sync { Cause::New } else { Cause::Unconfirmed };
         if cause != Cause::New || request.mode.is_for_all() {
             metadata.need = Need::Certain;
@@ -352,6 +342,7 @@ impl<'a> Requests<'a> {
             message: message.into(),
             mode: request.mode,
             targets,
+            refusals,
             metadata,
             caller: Arc::downgrade(caller),
             runtime: runtime.clone(),
@@ -420,6 +411,8 @@ struct Job {
     message: Arc<str>,
     mode: Mode,
     targets: Vec<Target>,
+    /// See [`Receivers::refusals`].
+    refusals: Vec<ActError>,
     metadata: Metadata,
     /// Weak, so that a closed connection frees its descriptor.
     caller: Weak<Caller>,
@@ -502,6 +495,7 @@ impl Job {
             origin: Origin::Remote { _memory: Arc::new(self.reservation.split_off()) },
         };
         let targets = std::mem::take(&mut self.targets);
+        let refusals = std::mem::take(&mut self.refusals);
         let mut started: Vec<_> = targets.into_iter().map(|target| call.start(target)).collect();
         self.action.waiters.wait(|| {
             if self.mode == Mode::Tell
@@ -510,7 +504,9 @@ impl Job {
                 return only.wait();
             }
             let room = runtime.config.message_bytes.saturating_sub(self.head.len() + TAIL_BYTES);
-            Ok(seneca::write_outcomes(&local::wait_for_all(started), room))
+            let mut outcomes = local::wait_for_all(started);
+            outcomes.extend(refusals.into_iter().map(Err));
+            Ok(seneca::write_outcomes(&outcomes, room))
         })
     }
 

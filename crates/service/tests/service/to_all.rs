@@ -6,10 +6,12 @@ use std::thread;
 use grapevine_service::{ActError, Failure, Inbox, Service};
 use serde_json::{Value, json};
 
+use crate::absences::{DRY, PURGE, becomes_absent, general_and_specific};
 use crate::common::ms;
+use crate::fallbacks::fall_back;
 use crate::harness::{
-    Gate, LONG, caller_and_provider, echo, finds, finds_offers, join, refused, server, until,
-    with_others,
+    Client, Gate, LONG, by, caller_and_provider, echo, finds, finds_offers, first, join, patient,
+    plain_addr, refused, request, server, until, with_others,
 };
 
 fn worker(service: &Service, capacity: usize, patterns: &[&str]) -> Inbox {
@@ -183,4 +185,67 @@ fn answers_that_are_too_long_together_fail_one_by_one() {
     let errors: Vec<_> = answers.iter().filter_map(|it| it.result.as_ref().err()).collect();
     assert!(matches!(errors[..], [ActError::InvalidResult { .. }]), "{errors:?}");
     assert_eq!(answers.len(), 3);
+}
+
+/// Returns who has run a dry run that was sent to all, and which errors the others have given.
+fn dry_run_outcomes(caller: &Service) -> Vec<String> {
+    let answers = caller.call(DRY).act_all::<Value>().unwrap();
+    let mut outcomes = Vec::from_iter(answers.into_iter().map(|answer| match answer.result {
+        Ok(result) => by(&result).to_owned(),
+        Err(error) => {
+            assert!(error.is_not_run(), "{error}");
+            format!("lacks {}", error.details().unwrap()["absent"].as_str().unwrap())
+        }
+    }));
+    outcomes.sort();
+    outcomes
+}
+
+#[test]
+fn a_dry_run_never_runs_the_real_action_and_the_caller_is_told() {
+    let _others = with_others();
+    let (general, specific) = general_and_specific();
+    let old_worker = worker(&specific, 8, &[PURGE]);
+    let lacks = &*format!("lacks {DRY}");
+    for caller in [&general, &specific] {
+        assert_eq!(dry_run_outcomes(caller), [lacks, lacks, "specific"]);
+        let error = caller.call(DRY).tell_all().unwrap_err();
+        assert_eq!((error.code(), &error.details().unwrap()["sent"]), ("incomplete", &json!(1)));
+    }
+    assert_eq!(old_worker.waiting(), 0);
+    drop(old_worker);
+    specific.remove(DRY).unwrap();
+    becomes_absent(&general);
+    for caller in [&general, &specific] {
+        assert_eq!(dry_run_outcomes(caller), [lacks]);
+        assert!(caller.call(DRY).tell_all().unwrap_err().is_not_run());
+    }
+    general.retire(DRY).unwrap();
+    assert_eq!(dry_run_outcomes(&general), ["general"]);
+}
+
+#[test]
+fn a_fallback_gets_a_call_to_all_but_a_service_outside_the_cluster_does_not() {
+    let _others = with_others();
+    let (general, specific) = general_and_specific();
+    fall_back(&general, PURGE, "fallback");
+    let outsider = first(server().listen_plain("127.0.0.1:0"));
+    echo(&outsider, PURGE, "outsider");
+    specific.client(&plain_addr(&outsider).to_string(), PURGE).unwrap();
+    assert_eq!(dry_run_outcomes(&specific), ["fallback", &format!("lacks {DRY}"), "specific"]);
+}
+
+#[test]
+fn a_provider_without_the_record_goes_by_the_request_which_has_to_ask() {
+    let _others = with_others();
+    let provider = first(patient());
+    echo(&provider, PURGE, "general");
+    let answer = |id: &str, more: Value| {
+        let mut line = request(id, &json!({"cmd": "purge", "dry": true}));
+        line["mode"] = json!("act_all");
+        line.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        Client::of(&provider).ask(&line)["res"][0].clone()
+    };
+    assert_eq!(answer("1", json!({ "protected": [DRY] }))["error"]["details"]["absent"], DRY);
+    assert_eq!(by(&answer("2", json!({}))["res"]), "general");
 }
