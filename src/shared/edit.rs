@@ -22,7 +22,7 @@ use crate::value::{IntoValue, Value};
 pub struct SharedEdit<'a> {
     shared: &'a SharedKeys,
     key: &'a str,
-    terms: Terms<'a>,
+    pub(super) terms: Terms<'a>,
 }
 
 impl SharedKeys {

@@ -10,6 +10,7 @@ mod contests;
 mod watch;
 mod keys;
 mod edit;
+mod routes;
 mod history;
 mod withheld;
 

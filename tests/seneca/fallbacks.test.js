@@ -3,6 +3,7 @@
 
 const assert = require('node:assert/strict')
 const { once } = require('node:events')
+const { connect } = require('node:net')
 const { join } = require('node:path')
 const { test } = require('node:test')
 const Gossip = require('../../bindings/node')
@@ -53,7 +54,7 @@ async function cluster(t, ...settings) {
     await once(child, 'exit')
     await startAgent(...args)
   }
-  return { attach, provide, visit, records, restart, members, node }
+  return { attach, provide, visit, records, restart, members, node, control }
 }
 
 // Each makes an application whose next best action for `PAY` is `general`, which has the pattern `SHOP`.
@@ -114,10 +115,13 @@ test('a new process neither runs a hidden action nor ends a prior, until `retire
 })
 
 test('a record that arrives by itself takes effect', async (t) => {
-  const { attach, node } = await cluster(t)
+  const { attach, control } = await cluster(t)
   const app = await attach(seneca(answering(SHOP)))
   await until('the startup is over', async () => (await outcome(act(app, 'cmd:none'))) === 'act_not_found')
-  await node.shared.set(`grapevine/.routes/${PAY}`, { pattern: PAY }, { wait: false })
+  const client = connect(control)
+  client.write(`${JSON.stringify({ do: 'shared_import_records', records: [{ pattern: PAY }] })}\n`)
+  await once(client, 'data')
+  client.destroy()
   await until('it is refused', async () => (await outcome(act(app, PAY))) === 'act_not_found')
 })
 

@@ -13,7 +13,7 @@ use crate::client::advertisement::{EXTENSION, KEY, PATTERNS};
 use crate::client::listing::{Listing, Status};
 use crate::config::{ServiceConfig, config};
 use crate::pattern::Pattern;
-use crate::routes::Own;
+use crate::routes::{Own, Unreviewed};
 use crate::runtime::Runtime;
 use crate::sync::{Receiver, after, never, select_biased};
 use crate::work::Phase;
@@ -231,12 +231,25 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
 
 /// Acts on the records that have changed, and writes the pending ones. Returns when to try again.
 fn review_routes(runtime: &Runtime) -> Receiver<Instant> {
-    let groups = Vec::from_iter(runtime.groups.lock().keys().cloned());
-    for pattern in groups {
-        release_if_retired(runtime, &pattern);
-    }
-    if !runtime.config.pins.is_empty() {
-        announce_change(runtime, None);
+    let pins = &runtime.config.pins;
+    // A record that matches a pin can change which action the pin stands for.
+    let affects_pin =
+        |pattern: &Pattern| pins.iter().any(|pin| pin == pattern || pattern.matches_fields(pin));
+    match runtime.routes.take_unreviewed() {
+        Unreviewed::Only(patterns) if !patterns.iter().any(affects_pin) => {
+            for pattern in &patterns {
+                release_if_retired(runtime, pattern);
+            }
+        }
+        _ => {
+            let groups = Vec::from_iter(runtime.groups.lock().keys().cloned());
+            for pattern in groups {
+                release_if_retired(runtime, &pattern);
+            }
+            if !pins.is_empty() {
+                announce_change(runtime, None);
+            }
+        }
     }
     let is_ready = runtime.node.health().is_ready();
     if is_ready && runtime.routes.write_pending() { after(RETRY_PERIOD) } else { never() }

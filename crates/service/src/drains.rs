@@ -1,15 +1,16 @@
 //! The members that an operator has taken out of service. Each is a shared key among the routes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_cluster::support::milliseconds_if_any;
-use grapevine_cluster::{
-    Change, Error, Name, Node, SetOptions, SharedEntry, SharedKeys, SharedWrite,
-};
+use grapevine_cluster::{Error, Key, Name, Node, SetOptions, SharedEntry, SharedKeys, SharedWrite};
 use serde::{Deserialize, Serialize};
 
 use crate::client::directory::Directory;
+use crate::lock::Mutex;
+use crate::rooms::Room;
 use crate::route_keys::key_for;
 use crate::sync::{AtomicBool, Ordering};
 
@@ -18,6 +19,8 @@ pub(crate) struct Drains {
     node: Node,
     shared: SharedKeys,
     directory: Arc<Directory>,
+    /// A key can be overwritten with anything, so its last value doesn't say whose drain it was.
+    names: Mutex<BTreeMap<Key, Name>>,
     is_drained: AtomicBool,
 }
 
@@ -49,7 +52,13 @@ impl Drained {
 impl Drains {
     pub(crate) fn new(node: &Node, directory: Arc<Directory>) -> Drains {
         let is_drained = AtomicBool::new(false);
-        Drains { node: node.clone(), shared: node.shared(), directory, is_drained }
+        Drains {
+            node: node.clone(),
+            shared: node.shared(),
+            directory,
+            names: Mutex::default(),
+            is_drained,
+        }
     }
 
     /// Whether an operator has taken this member out of service.
@@ -57,10 +66,20 @@ impl Drains {
         self.is_drained.load(Ordering::Relaxed)
     }
 
-    /// Takes note of a change among the routes, if it is about a drain.
-    pub(crate) fn apply(&self, change: &Change<SharedEntry>) {
-        if let Some(name) = drained_in(change.entry()) {
-            self.directory.set_drained(&name, !matches!(change, Change::Removed(_)));
+    /// Returns the number of drained members. Each takes one place, because names are short.
+    pub(crate) fn count(&self) -> usize {
+        self.names.lock().len()
+    }
+
+    /// Takes note of what a key among the routes holds now, if it is or was a drain.
+    pub(crate) fn apply(&self, key: &Key, entry: Option<&SharedEntry>) {
+        let drained = entry.and_then(drained_in);
+        let before = match &drained {
+            Some(name) => self.names.lock().insert(key.clone(), name.clone()),
+            None => self.names.lock().remove(key),
+        };
+        if let Some(name) = drained.as_ref().or(before.as_ref()) {
+            self.directory.set_drained(name, drained.is_some());
             self.read_own();
         }
     }
@@ -78,7 +97,15 @@ impl Drains {
     ) -> Result<(Name, SharedWrite), Error> {
         let name = self.node.member(&member).ok_or(Error::unknown_peer(member))?.name;
         let key = key_of(&name);
-        let mut edit = self.shared.edit(&key);
+        let places = Room::Drains.places();
+        if self.count() >= places && !self.directory.is_drained(&name) {
+            return Err(Error::routes_full(format!(
+                "{name} was not drained, because the room for {places} drains is full; use \
+                 `grapevine undrain` on members that are gone, which `grapevine shared list \
+                 'grapevine/.routes/#drain/'` shows"
+            )));
+        }
+        let mut edit = self.shared.edit_route(&key);
         if let Some(note) = &note {
             edit = edit.note(note);
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use grapevine_cluster::support::{Text, label, printable};
 
 use crate::handle::Service;
+use crate::rooms::Room;
 use crate::stats::{Latency, PatternStats};
 
 impl Service {
@@ -58,6 +59,14 @@ fn write(service: &Service) -> String {
         "gauge",
         "Patterns that hide an action of this member, and still lack a record.",
         calls.unrecorded_patterns,
+    );
+    let routes = &service.runtime().routes;
+    let fullness = |room: Room| routes.used(room) as f64 / room.places() as f64;
+    text.family(
+        "service_route_room_used_ratio",
+        "gauge",
+        "How full the rooms for records, retirements and drains are.",
+        Room::ALL.map(|room| (label("room", room.name()), fullness(room))),
     );
     text.single("service_connections", "gauge", "Open incoming connections.", calls.connections);
     let refused = calls.refused.iter().map(|(reason, count)| (label("reason", reason), *count));

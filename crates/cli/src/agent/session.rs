@@ -373,6 +373,7 @@ impl Session {
                 Outcome::Stream(watch.open(agent, take(&mut self.known))?)
             }
             Request::SharedExport(export) => self.in_order(id, Task::export(export))?,
+            Request::SharedImportRecords(import) => routes::import_records(import),
             Request::SharedImport(part) => self.import(id, part)?,
             Request::SharedWithheld => Outcome::Reply(withheld::list(agent)),
             Request::SharedWithheldKeep(decision) => Outcome::Reply(decision.keep(agent)?),

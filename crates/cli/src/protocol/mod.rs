@@ -241,6 +241,12 @@ pub enum Reply {
     Retired {
         known: bool,
     },
+    ImportedRecords {
+        records: grapevine_service::ImportedRecords,
+        /// This isn't the request's error, because the client needs to know what was added.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        unconfirmed: Option<ReplyError>,
+    },
     Route(Box<grapevine_service::Explanation>),
     /// The member that a request was about, which it may have given by address.
     Named {

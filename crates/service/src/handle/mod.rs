@@ -20,7 +20,7 @@ use crate::drains::Drained;
 use crate::error::ActError;
 use crate::message::IntoMessage;
 use crate::pattern::{IntoPattern, Pattern};
-use crate::routes::{Routes, WRITE_TIMEOUT};
+use crate::routes::{ImportedRecords, Record, Routes, WRITE_TIMEOUT};
 use crate::routing::{self, Constraints};
 use crate::runtime::Runtime;
 use crate::seneca::Mode;
@@ -87,6 +87,7 @@ impl Service {
     /// # Errors
     /// - [`Error::InvalidPattern`] if the pattern is invalid.
     /// - [`Error::UnknownPattern`] if this member has never seen it.
+    /// - [`Error::RoutesFull`] if 1,024 patterns are retired, and all of them have a provider.
     /// - [`Error::NotJoined`] if the node doesn't join within 10 seconds.
     /// - [`Error::NotReplicated`] or [`Error::NotSaved`] if it is retired, but that isn't confirmed.
     /// - [`Error::Stopped`] if the service is closed.
@@ -98,9 +99,7 @@ impl Service {
     /// Takes a member out of service, and returns its name. Not public API.
     #[doc(hidden)]
     pub fn drain_member(&self, member: Name, drain: Drained) -> Result<Name, Error> {
-        let routes = self.joined_routes()?;
-        let (name, write) = self.runtime().drains.begin(member, drain)?;
-        routes.confirm(&write).map(|()| name)
+        self.joined_routes()?.drain(member, drain)
     }
 
     /// Puts a member back in service, and returns its name. Not public API.
@@ -109,6 +108,16 @@ impl Service {
         let routes = self.joined_routes()?;
         let (name, write) = self.runtime().drains.end(member)?;
         routes.confirm(&write).map(|()| name)
+    }
+
+    /// Adds the records from a backup, and returns the outcome and the last write. Not public API.
+    #[doc(hidden)]
+    pub fn import_records(
+        &self,
+        records: &[Record],
+        note: &str,
+    ) -> Result<(ImportedRecords, Option<grapevine_cluster::SharedWrite>), Error> {
+        self.joined_routes()?.import(records, note)
     }
 
     fn joined_routes(&self) -> Result<&Routes, Error> {

@@ -8,8 +8,12 @@ mod record;
 mod overlaps;
 mod census;
 mod departed;
+mod records;
+mod pending;
 mod state;
+mod eviction;
 mod writing;
+mod importing;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,23 +29,32 @@ use crate::logging::log_limited;
 use crate::meters::{Gone, Meters};
 use crate::pattern::Pattern;
 use crate::pattern::compare::Compared;
+use crate::rooms::Room;
 use crate::sync::{self, Receiver, Sender, bounded};
 
 use census::Need;
 pub(crate) use census::Own;
-use record::Record;
+pub use importing::ImportedRecords;
+pub use record::Record;
+use records::Stored;
 use state::State;
 pub(crate) use writing::WRITE_TIMEOUT;
+
+/// Beyond this many changed patterns, a review looks at everything.
+const MAX_UNREVIEWED: usize = 4_096;
 
 /// The locks are in the order in which they are taken, and the directory's comes last.
 pub(crate) struct Routes {
     node: Node,
     shared: SharedKeys,
     directory: Arc<Directory>,
+    /// Held from checking for room until the write that takes it.
+    writing: Mutex<()>,
     /// The patterns that have got a provider here, and whose retirement has yet to be undone.
     started: Mutex<BTreeSet<Pattern>>,
     watch: Mutex<Watch<SharedEntry>>,
     state: Mutex<State>,
+    unreviewed: Mutex<Unreviewed>,
     /// They are stored under the same prefix, so they share the watch.
     drains: Arc<Drains>,
     /// Becomes ready when [`Routes::read`] has work to do.
@@ -49,6 +62,14 @@ pub(crate) struct Routes {
     /// Becomes ready when records have changed or are pending.
     pub(crate) needs_review: Receiver<()>,
     review: Sender<()>,
+}
+
+/// The patterns whose records have changed since the last review.
+#[derive(Default)]
+pub(crate) enum Unreviewed {
+    Only(BTreeSet<Pattern>),
+    #[default]
+    All,
 }
 
 /// What a client has for a pattern, without offering it.
@@ -60,6 +81,17 @@ pub(crate) enum Private {
     Prior,
 }
 
+impl Unreviewed {
+    fn add(&mut self, pattern: Pattern) {
+        match self {
+            Unreviewed::Only(patterns) if patterns.len() < MAX_UNREVIEWED => {
+                patterns.insert(pattern);
+            }
+            _ => *self = Unreviewed::All,
+        }
+    }
+}
+
 impl Routes {
     pub(crate) fn new(
         node: &Node,
@@ -68,14 +100,17 @@ impl Routes {
         meters: Arc<Meters>,
     ) -> Routes {
         let shared = node.shared();
-        let watch = shared.watch(ROUTES_PREFIX);
+        // A retirement that is repeated has a new age and version.
+        let watch = shared.watch_writes(ROUTES_PREFIX);
         let (review, needs_review) = bounded(1);
         let state = State { meters, ..State::default() };
         let routes = Routes {
             node: node.clone(),
             shared,
             directory,
+            writing: Mutex::default(),
             started: Mutex::default(),
+            unreviewed: Mutex::default(),
             has_news: watch.readable().clone(),
             watch: Mutex::new(watch),
             state: Mutex::new(state),
@@ -91,13 +126,22 @@ impl Routes {
     /// Catches up with the records in the table.
     pub(crate) fn read(&self) {
         for change in self.watch.lock().try_iter() {
-            let is_removed = matches!(change, Change::Removed(_));
-            self.drains.apply(&change);
-            match Record::of(change.entry()) {
-                Some(record) if is_removed => self.change(|state| state.remove_record(&record)),
-                Some(record) => self.change(|state| state.add_record(record)),
-                None => {}
-            }
+            let key = &change.entry().key;
+            let entry = (!matches!(change, Change::Removed(_))).then(|| change.entry());
+            self.drains.apply(key, entry);
+            self.change(|state| state.set_record(key, entry.and_then(Stored::of)));
+        }
+    }
+
+    pub(crate) fn take_unreviewed(&self) -> Unreviewed {
+        std::mem::replace(&mut self.unreviewed.lock(), Unreviewed::Only(BTreeSet::new()))
+    }
+
+    /// Returns how many of a room's places are taken.
+    pub(crate) fn used(&self, room: Room) -> usize {
+        match room {
+            Room::Drains => self.drains.count(),
+            _ => self.state.lock().records.used(room),
         }
     }
 
@@ -160,7 +204,7 @@ impl Routes {
     /// Returns the retired patterns, in sorted order.
     pub(crate) fn retired(&self) -> Vec<Pattern> {
         let state = self.state.lock();
-        state.records.values().filter(|it| it.retired).map(|it| it.pattern.clone()).collect()
+        state.records.iter().filter(|it| it.retired).map(|it| it.pattern.clone()).collect()
     }
 
     /// Returns the patterns that are expected but have no provider, in sorted order.
@@ -199,7 +243,7 @@ impl Routes {
 
     /// Returns how many patterns are waiting for a record.
     pub(crate) fn unrecorded(&self) -> usize {
-        self.state.lock().pending.values().filter(|need| !need.is_fleeting).count()
+        self.state.lock().pending.unwritten_count()
     }
 
     /// Changes the state, and passes the consequences on.
@@ -208,6 +252,7 @@ impl Routes {
         change(&mut state);
         for pattern in std::mem::take(&mut state.changed) {
             self.directory.set_expected(&pattern, state.expected(&pattern));
+            self.unreviewed.lock().add(pattern);
             // If the channel is full, a review is pending.
             let _ = self.review.try_send(());
         }
@@ -218,7 +263,8 @@ impl Routes {
                 Level::Error,
                 &hidden,
                 "{hidden} may get the calls for {pattern}, because too many patterns are waiting \
-                 for a record; declare it as a fallback, or give short-lived patterns other keys"
+                 for a record; retire the patterns that are gone for good, or declare it as a \
+                 fallback if it may take these calls"
             );
         }
     }

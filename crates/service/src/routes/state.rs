@@ -1,22 +1,19 @@
 //! Decides which patterns are expected, from the records and the actions that exist.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use grapevine_cluster::Name;
+use grapevine_cluster::{Key, Name};
 
 use crate::meters::{Gone, Meters};
 use crate::pattern::Pattern;
 use crate::routes::census::{Census, Need, Roles};
 use crate::routes::departed::{Departed, Departure};
+use crate::routes::pending::Pending;
 use crate::routes::record::{Reach, Record, Slot};
+use crate::routes::records::{Records, Shortage, Stored};
 use crate::routing::Expected;
-
-/// One action's short-lived neighbors must leave room for the records of the others.
-pub(super) const MAX_PER_ACTION: usize = 1_024;
-/// The most patterns that this member protects by itself, until they have a record.
-const MAX_PENDING: usize = 8_192;
 
 #[derive(Default)]
 pub(super) struct State {
@@ -25,9 +22,11 @@ pub(super) struct State {
     pub(super) census: Census,
     pub(super) departed: Departed,
     pub(super) meters: Arc<Meters>,
-    pub(super) records: BTreeMap<Slot, Record>,
+    pub(super) records: Records,
     /// What is needed but not recorded.
-    pub(super) pending: BTreeMap<(Pattern, Reach), Need>,
+    pub(super) pending: Pending,
+    /// The actions that have become fallbacks while patterns were pending for their sake.
+    pub(super) new_fallbacks: BTreeSet<Pattern>,
     /// The patterns that may have begun or ceased to be expected.
     pub(super) changed: BTreeSet<Pattern>,
     /// A pattern that there was no room for among the pending ones.
@@ -60,63 +59,96 @@ impl State {
                     .insert(pattern, Departure { lifetime, last_provider: provider.cloned() });
             }
         }
+        self.records.set_evictable(pattern, !roles.has_provider());
+        let is_fallback = roles.has_provider() && !roles.is_ordinary();
+        if is_fallback && self.pending.hiding(pattern).next().is_some() {
+            self.new_fallbacks.insert(pattern.clone());
+        } else {
+            self.new_fallbacks.remove(pattern);
+        }
         self.census.set(pattern, roles, now);
         self.protect(pattern);
     }
 
-    pub(super) fn add_record(&mut self, record: Record) {
-        let pattern = record.pattern.clone();
-        self.records.insert(record.slot(), record);
-        for reach in [Reach::Cluster, Reach::Member] {
-            if self.is_settled(&pattern, reach) {
-                self.pending.remove(&(pattern.clone(), reach));
+    /// Takes note of what a key holds now, where `None` is anything but a record.
+    pub(super) fn set_record(&mut self, key: &Key, stored: Option<Stored>) {
+        let old = self.records.remove(key);
+        if let Some(stored) = stored {
+            let pattern = stored.record.pattern.clone();
+            self.records.insert(key.clone(), stored);
+            self.records.set_evictable(&pattern, !self.census.has_provider(&pattern));
+            if self.is_retired(&pattern) {
+                self.departed.remove(&pattern);
             }
+            self.settle(pattern);
         }
-        if self.is_retired(&pattern) {
-            self.departed.remove(&pattern);
+        if let Some(old) = old.filter(|old| !self.records.contains(&old.slot())) {
+            self.protect(&old.pattern);
+            self.changed.insert(old.pattern);
         }
-        self.changed.insert(pattern);
-    }
-
-    pub(super) fn remove_record(&mut self, record: &Record) {
-        self.records.remove(&record.slot());
-        self.protect(&record.pattern);
-        self.changed.insert(record.pattern.clone());
     }
 
     pub(super) fn rename(&mut self, name: String) {
         self.name = name;
-        let for_members = self.records.keys().filter(|(_, member)| member.is_some());
-        self.changed.extend(for_members.map(|(pattern, _)| pattern.clone()));
+        let for_members = self.records.iter().filter(|it| it.member.is_some());
+        for pattern in Vec::from_iter(for_members.map(|it| it.pattern.clone())) {
+            self.settle(pattern);
+        }
     }
 
     /// Gives up on the records that are only pending for an action that has become a fallback.
     pub(super) fn drop_needless(&mut self) {
-        let is_needless = |need: &&Need| {
-            let hidden = self.census.get(&need.hidden).filter(|_| need.hidden != need.pattern);
-            hidden.is_some_and(|(roles, _)| roles.has_provider() && !roles.is_ordinary())
-        };
-        let needless = self.pending.values().filter(is_needless);
-        for (pattern, reach) in Vec::from_iter(needless.map(|it| (it.pattern.clone(), it.reach))) {
-            self.pending.remove(&(pattern.clone(), reach));
-            self.protect(&pattern);
-            self.changed.insert(pattern);
+        for action in std::mem::take(&mut self.new_fallbacks) {
+            for (pattern, reach) in Vec::from_iter(self.pending.hiding(&action).cloned()) {
+                self.pending.remove(&pattern, reach);
+                self.protect(&pattern);
+                self.changed.insert(pattern);
+            }
         }
     }
 
+    /// Returns a pending record that there is room for, or else one that there is no room for.
+    ///
+    /// Few families are skipped, because three that have used up their quota fill a room.
+    pub(super) fn next_pending(&self) -> Option<(Record, Option<Shortage>)> {
+        let mut blocked = None;
+        for reach in Reach::ALL {
+            for (family, pattern) in self.pending.unwritten(reach) {
+                let (pattern, member) = self.slot(pattern, reach);
+                let hides = family.hidden().cloned();
+                let record = Record { pattern, member, hides, retired: false };
+                let shortage = self.records.shortage(reach.room(), family);
+                if shortage.is_none() {
+                    return Some((record, None));
+                }
+                blocked = Some((record, shortage));
+                if shortage == Some(Shortage::Room) {
+                    break;
+                }
+            }
+        }
+        blocked
+    }
+
     pub(super) fn is_retired(&self, pattern: &Pattern) -> bool {
-        self.records.get(&self.slot(pattern, Reach::Cluster)).is_some_and(|it| it.retired)
+        self.records.retirement(pattern).is_some()
+    }
+
+    /// Whether a pattern is among those that [`State::seen`] returns.
+    pub(super) fn has_seen(&mut self, pattern: &Pattern) -> bool {
+        self.census.has_provider(pattern)
+            || self.departed.get(pattern).is_some()
+            || self.records.of(pattern).next().is_some()
+            || Reach::ALL.iter().any(|reach| self.pending.get(pattern, *reach).is_some())
     }
 
     /// Every pattern that has a provider or a record, or is remembered to have had a provider.
     pub(super) fn seen(&self) -> BTreeSet<&Pattern> {
-        let recorded = self.records.keys().map(|(pattern, _)| pattern);
-        let pending = self.pending.keys().map(|(pattern, _)| pattern);
         self.census
             .provided()
             .chain(self.departed.patterns())
-            .chain(recorded)
-            .chain(pending)
+            .chain(self.records.iter().map(|it| &it.pattern))
+            .chain(self.pending.patterns())
             .collect()
     }
 
@@ -124,7 +156,7 @@ impl State {
         if self.is_retired(pattern) {
             return Expected::default();
         }
-        let is_pending = |reach| self.pending.contains_key(&(pattern.clone(), reach));
+        let is_pending = |reach| self.pending.get(pattern, reach).is_some();
         let is_expected = |reach| is_pending(reach) || self.is_settled(pattern, reach);
         Expected {
             by_cluster: is_expected(Reach::Cluster),
@@ -133,32 +165,37 @@ impl State {
         }
     }
 
-    pub(super) fn slot(&self, pattern: &Pattern, reach: Reach) -> Slot {
+    fn slot(&self, pattern: &Pattern, reach: Reach) -> Slot {
         (pattern.clone(), (reach == Reach::Member).then(|| self.name.clone()))
     }
 
     fn is_settled(&self, pattern: &Pattern, reach: Reach) -> bool {
-        self.records.contains_key(&self.slot(pattern, reach)) || self.is_retired(pattern)
+        self.records.contains(&self.slot(pattern, reach)) || self.is_retired(pattern)
+    }
+
+    /// Stops waiting for the records that a pattern has got.
+    fn settle(&mut self, pattern: Pattern) {
+        for reach in Reach::ALL {
+            if self.is_settled(&pattern, reach) {
+                self.pending.remove(&pattern, reach);
+            }
+        }
+        self.changed.insert(pattern);
     }
 
     /// Notes the records that are missing for a pattern, or for those that hide it.
     fn protect(&mut self, pattern: &Pattern) {
         for need in self.census.needs(pattern) {
-            let key = (need.pattern.clone(), need.reach);
             let is_covered = |old: &Need| need.is_fleeting || !old.is_fleeting;
-            if self.pending.get(&key).is_some_and(is_covered)
+            if self.pending.get(&need.pattern, need.reach).is_some_and(is_covered)
                 || self.is_settled(&need.pattern, need.reach)
             {
                 continue;
             }
-            let beside = || self.pending.values().filter(|it| it.hidden == need.hidden).count();
-            let has_room = self.pending.len() < MAX_PER_ACTION
-                || (self.pending.len() < MAX_PENDING && beside() < MAX_PER_ACTION);
-            if has_room {
-                self.changed.insert(need.pattern.clone());
-                self.pending.insert(key, need);
-            } else {
-                self.overflow = Some(need);
+            let pattern = need.pattern.clone();
+            match self.pending.insert(need) {
+                Ok(()) => _ = self.changed.insert(pattern),
+                Err(need) => self.overflow = Some(need),
             }
         }
     }

@@ -4,20 +4,20 @@
 //! - An operator marks it as retired.
 //! - A provider that starts removes that mark by its version, so no clock has a say.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use grapevine_cluster::{Error, MemberFilter, SharedWrite};
+use grapevine_cluster::{Error, MemberFilter, Name, SharedWrite};
 use log::Level;
 
+use crate::drains::Drained;
 use crate::logging::log_limited;
 use crate::pattern::Pattern;
+use crate::rooms::{QUOTA, Room};
 use crate::routes::Routes;
 use crate::routes::record::Record;
-use crate::routes::state::{MAX_PER_ACTION, State};
+use crate::routes::records::Shortage;
+use crate::routes::state::State;
 
-/// The most records that are made of each reach. The rest of their room is for retirements.
-const MAX_PER_REACH: usize = 3_072;
 /// How long an operator's write waits for the join, and then for its confirmation.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Beyond this many starts before the join, those whose provider has gone again are forgotten.
@@ -25,34 +25,17 @@ const MAX_STARTED: usize = 4_096;
 const SIMILAR_PATTERNS: usize = 3;
 /// The share of letter pairs that a similar pattern has in common with a misspelled one.
 const LEAST_SIMILARITY: f64 = 0.5;
-const NO_ROOM: &str = "there are too many records; declare the action as a fallback if it may take \
-                       these calls, and delete old records with `grapevine shared delete`";
 
 impl Routes {
     /// Writes the records that are pending, and returns whether any remain. Call it after the join.
     pub(crate) fn write_pending(&self) -> bool {
         self.undo_retirements();
         self.change(State::drop_needless);
-        let (writable, mut failed) = split_pending(&self.state.lock());
-        let mut problem = NO_ROOM.to_owned();
-        for record in writable {
-            match self.shared.edit(&record.key()).if_absent().set(&record) {
-                Ok(_) => {}
-                Err(Error::Stopped) => return false,
-                // The record of another member is as good.
-                Err(Error::Conflict { .. }) if self.stored(&record).is_some() => {}
-                Err(error) => {
-                    problem = error.to_string();
-                    failed = Some(record);
-                    break;
-                }
-            }
-        }
-        self.read();
-        let Some(Record { pattern, hides: Some(hidden), .. }) = failed else {
+        let Err((record, problem)) = self.write_records() else {
             // The watch reports nothing if a record was deleted as soon as it was made.
-            return self.unrecorded() > 0;
+            return self.unrecorded() > 0 && self.node.ensure_running().is_ok();
         };
+        let Record { pattern, hides: Some(hidden), .. } = record else { return true };
         log_limited!(
             Level::Warn,
             &hidden,
@@ -77,24 +60,39 @@ impl Routes {
     /// Marks a pattern as retired, and waits until that is safe. Call it after the join.
     pub(crate) fn retire(&self, pattern: &Pattern) -> Result<(), Error> {
         self.undo_retirements();
+        let writing = self.writing.lock();
         self.read();
-        let state = self.state.lock();
-        let seen = state.seen();
-        if !seen.contains(pattern) {
-            let seen = Vec::from_iter(seen.into_iter().cloned());
-            drop(state);
+        let mut state = self.state.lock();
+        if !state.has_seen(pattern) {
+            let seen = Vec::from_iter(state.seen().into_iter().cloned());
+            drop((state, writing));
             return Err(Error::unknown_pattern(pattern.to_string(), similar(pattern, &seen)));
         }
-        let of_members = state.records.values().filter(|it| it.member.is_some());
-        let keys = Vec::from_iter(of_members.filter(|it| it.pattern == *pattern).map(Record::key));
-        let hides = state.records.get(&(pattern.clone(), None)).and_then(|it| it.hides.clone());
+        let records = state.records.of(pattern).map(|it| it.record.clone());
+        let (of_members, of_cluster): (Vec<_>, Vec<_>) =
+            records.partition(|it| it.member.is_some());
         drop(state);
-        let mark = Record { hides, ..Record::retirement(pattern) };
-        let mut write = self.shared.set(&mark.key(), &mark)?;
-        for key in keys {
-            write = self.shared.delete(&key)?;
+        if !self.is_retired(pattern) {
+            self.make_room_for_retirement()?;
         }
+        let hides = of_cluster.into_iter().find_map(|it| it.hides);
+        let mark = Record { hides, ..Record::retirement(pattern) };
+        let mut write = self.shared.edit_route(&mark.key()).set(&mark)?;
+        for record in of_members {
+            write = self.shared.delete(&record.key())?;
+        }
+        drop(writing);
         self.confirm(&write)
+    }
+
+    /// Drains a member, waits until that is safe, and returns its name. Call it after the join.
+    pub(crate) fn drain(&self, member: Name, drain: Drained) -> Result<Name, Error> {
+        let writing = self.writing.lock();
+        self.read();
+        let (name, write) = self.drains.begin(member, drain)?;
+        self.evict_excess();
+        drop(writing);
+        self.confirm(&write).map(|()| name)
     }
 
     /// Applies an operator's write here, and waits until it is safe.
@@ -129,12 +127,49 @@ impl Routes {
         }
     }
 
+    /// Writes the pending records that there is room for. The error has one that can't be written,
+    /// and the reason.
+    fn write_records(&self) -> Result<(), (Record, String)> {
+        let count = self.unrecorded();
+        for index in 0..count {
+            let _writing = self.writing.lock();
+            self.read();
+            let Some((record, shortage)) = self.state.lock().next_pending() else { break };
+            if let Some(shortage) = shortage {
+                let problem = explain(shortage, record.room());
+                return Err((record, problem));
+            }
+            match self.create(&record) {
+                // The record of another member is as good, and the next round sees it.
+                Ok(()) | Err(Error::Conflict { .. }) => {}
+                Err(Error::Stopped) => break,
+                Err(error) => return Err((record, error.to_string())),
+            }
+            if index == 0 {
+                self.evict_excess();
+            }
+            self.read();
+        }
+        Ok(())
+    }
+
+    /// Writes a record, unless its key has one. Any other value there protects nothing.
+    fn create(&self, record: &Record) -> Result<(), Error> {
+        let key = record.key();
+        let edit = self.shared.edit_route(&key);
+        match self.shared.entry(&key) {
+            None => edit.if_absent().set(record).map(drop),
+            Some(entry) if Record::of(&entry).is_some() => Ok(()),
+            Some(other) => edit.if_version(&other.version).set(record).map(drop),
+        }
+    }
+
     /// Restores the record that a mark has replaced, if any, because its writer may be away now.
     fn remove_mark(&self, mark: Record, version: &str) -> Result<SharedWrite, Error> {
         let is_offered =
             self.state.lock().census.get(&mark.pattern).is_some_and(|(it, _)| it.own.is_offered);
         let key = mark.key();
-        let edit = self.shared.edit(&key).if_version(version);
+        let edit = self.shared.edit_route(&key).if_version(version);
         if is_offered && mark.hides.is_some() {
             edit.set(&Record { retired: false, ..mark })
         } else {
@@ -149,46 +184,18 @@ impl Routes {
     }
 }
 
-/// Returns the pending records that there is room for, and one of the others.
-fn split_pending(state: &State) -> (Vec<Record>, Option<Record>) {
-    let mut needs = state.pending.values().filter(|need| !need.is_fleeting).peekable();
-    let mut writable = Vec::new();
-    let mut excess = None;
-    if needs.peek().is_none() {
-        return (writable, excess);
-    }
-    let mut counts = Counts::default();
-    for record in state.records.values().filter(|record| !record.retired) {
-        counts.add(record);
-    }
-    for need in needs {
-        let (pattern, member) = state.slot(&need.pattern, need.reach);
-        let record = Record { pattern, member, hides: Some(need.hidden.clone()), retired: false };
-        if counts.add(&record) {
-            writable.push(record);
-        } else {
-            excess = Some(record);
+fn explain(shortage: Shortage, room: Room) -> String {
+    let cause = match shortage {
+        Shortage::Room => format!("the room for {} records is full", room.places()),
+        Shortage::Quota => {
+            format!("this action has its {QUOTA} records of patterns with these keys")
         }
-    }
-    (writable, excess)
-}
-
-/// The number of records for members and for the cluster, in all and for each hidden action.
-#[derive(Default)]
-struct Counts(BTreeMap<bool, (usize, BTreeMap<Option<Pattern>, usize>)>);
-
-impl Counts {
-    /// Counts a record if there is room for it, and returns whether there is.
-    fn add(&mut self, record: &Record) -> bool {
-        let (total, by_action) = self.0.entry(record.member.is_some()).or_default();
-        let beside = by_action.entry(record.hides.clone()).or_default();
-        let has_room = *total < MAX_PER_REACH && *beside < MAX_PER_ACTION;
-        if has_room {
-            *total += 1;
-            *beside += 1;
-        }
-        has_room
-    }
+    };
+    format!(
+        "{cause}; use `grapevine retire` on the patterns that are gone for good, which `grapevine \
+         shared list grapevine/.routes/` shows, or declare the action as a fallback if it may take \
+         these calls"
+    )
 }
 
 fn similar(pattern: &Pattern, seen: &[Pattern]) -> Vec<String> {

@@ -14,6 +14,7 @@ mod absences_at_random;
 mod fallbacks;
 mod records;
 mod retiring;
+mod rooms;
 mod addresses;
 mod bad_lines;
 mod bad_providers;

@@ -76,6 +76,7 @@ pub enum Request {
     SharedCopy(SharedCopy),
     SharedExport(shared::Export),
     SharedImport(Import),
+    SharedImportRecords(routes::ImportRecords),
     SharedWithheld,
     SharedWithheldKeep(withheld::Decision),
     SharedWithheldDrop(withheld::Decision),
@@ -191,6 +192,7 @@ impl Request {
             Kind::SharedCopy => Request::SharedCopy(fields_of(name, fields)?),
             Kind::SharedWatch => Request::SharedWatch(fields_of(name, fields)?),
             Kind::SharedExport => Request::SharedExport(fields_of(name, fields)?),
+            Kind::SharedImportRecords => Request::SharedImportRecords(fields_of(name, fields)?),
             Kind::SharedImport => Request::SharedImport(fields_of(name, fields)?),
             Kind::SharedWithheld => {
                 fields_of(name, fields).map(|NoFields {}| Request::SharedWithheld)?

@@ -1,9 +1,9 @@
 //! Requests with which an operator explains and changes where calls go.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use grapevine_cluster::{Error, Name};
-use grapevine_service::{CallMessage, Drained, Pattern, Service};
+use grapevine_service::{CallMessage, Drained, Pattern, Record, Service};
 use serde::Deserialize;
 
 use crate::agent::requests::calls::take_message;
@@ -40,6 +40,16 @@ pub struct UndrainMember {
     deadline_ms: Option<u64>,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ImportRecords {
+    records: Vec<Record>,
+    note: Option<String>,
+    wait: Option<bool>,
+    timeout_ms: Option<u64>,
+    deadline_ms: Option<u64>,
+}
+
 impl Route {
     pub fn parse(name: &str, mut fields: Fields<'_>) -> Result<Route, ReplyError> {
         let message = take_message(name, &mut fields)?;
@@ -69,6 +79,18 @@ pub fn drain(DrainMember { peer, note, ttl_ms, timeout_ms, deadline_ms }: DrainM
 pub fn undrain(UndrainMember { peer, timeout_ms, deadline_ms }: UndrainMember) -> Outcome {
     write_in_time(timeout_ms, deadline_ms, move |service| {
         service.undrain_member(peer).map(|name| Reply::Named { name })
+    })
+}
+
+pub fn import_records(import: ImportRecords) -> Outcome {
+    let ImportRecords { records, note, wait, timeout_ms, deadline_ms } = import;
+    let start = Instant::now();
+    write_in_time(timeout_ms, deadline_ms, move |service| {
+        let (records, write) = service.import_records(&records, &note.unwrap_or_default())?;
+        let time_left = wait_time(timeout_ms).saturating_sub(start.elapsed());
+        let awaited = write.filter(|_| wait == Some(true));
+        let unconfirmed = awaited.and_then(|write| write.wait_replicated(time_left).err());
+        Ok(Reply::ImportedRecords { records, unconfirmed: unconfirmed.map(ReplyError::from) })
     })
 }
 
