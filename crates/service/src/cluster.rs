@@ -18,7 +18,8 @@ use crate::runtime::Runtime;
 use crate::sync::{Receiver, after, never, select_biased};
 use crate::work::Phase;
 
-/// How long after the join an application has to add its actions, before its pins are checked.
+/// How long after the join an application has to add its actions, before its pins and
+/// fallbacks are checked.
 const STARTUP_TIME: Duration = Duration::from_secs(5);
 /// How often a record that couldn't be written is tried again.
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
@@ -165,6 +166,7 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
     let node = &runtime.node;
     let mut published_as = None;
     let mut pin_check = never();
+    let mut fallback_check = never();
     let mut retry = never();
     let routes = &runtime.routes;
     routes.refresh_all();
@@ -190,6 +192,16 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
                 runtime.warn_of_empty_pins();
                 continue;
             }
+            recv(runtime.fallback_check.first_action) -> _ => {
+                fallback_check = after(STARTUP_TIME);
+                continue;
+            }
+            recv(fallback_check) -> _ => {
+                if node.health().is_ready() && runtime.work.phase() <= Phase::Running {
+                    runtime.fallback_check.warn();
+                }
+                continue;
+            }
             recv(events.readable()) -> _ => events.try_recv(),
             // This comes last, because it tells a call that nothing else is pending.
             send(runtime.caught_up.0, ()) -> _ => continue,
@@ -209,6 +221,7 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
             Err(TryRecvError::Empty) => {}
             Ok(Event::Ready) => {
                 pin_check = after(STARTUP_TIME);
+                fallback_check = after(STARTUP_TIME);
                 retry = review_routes(runtime);
             }
             Ok(Event::Missed { .. }) => {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use grapevine_cluster::Error;
 
+use crate::actions::Stance;
 use crate::handle::Service;
 use crate::pattern::Pattern;
 use crate::routes::Private;
@@ -25,7 +26,8 @@ impl PrivateActions {
 
     /// Adds an action, and returns whether the `fallback` setting makes it a fallback instead.
     pub fn add(&mut self, pattern: &Pattern) -> Result<bool, Error> {
-        let is_fallback = self.service.runtime().config.fallbacks.contains(pattern);
+        let is_fallback =
+            self.service.runtime().stance(pattern, Stance::Ordinary) == Stance::Fallback;
         if !is_fallback {
             self.insert(pattern, Private::Action)?;
         }

@@ -16,6 +16,7 @@ use crate::client::listing::Listing;
 use crate::config::ServiceConfig;
 use crate::drains::Drains;
 use crate::error::ActError;
+use crate::fallback_check::FallbackCheck;
 use crate::lock::Mutex;
 use crate::meters::Meters;
 use crate::net::budget::MemoryBudget;
@@ -62,6 +63,7 @@ pub(crate) struct Runtime {
     pub(super) routes: Routes,
     pub(super) drains: Arc<Drains>,
     pub(super) meters: Arc<Meters>,
+    pub(super) fallback_check: FallbackCheck,
     pub(super) keys: Keys,
     pub(super) counters: Arc<Counters>,
     pub(super) work: Arc<Work>,
@@ -105,6 +107,7 @@ impl Runtime {
             routes: Routes::new(&node, directory.clone(), drains.clone(), meters.clone()),
             drains,
             meters,
+            fallback_check: FallbackCheck::new(&config.fallbacks),
             node,
             extension: Mutex::new(extension),
             addr,
@@ -146,8 +149,9 @@ impl Runtime {
         self.directory.add_client(addr, pin)
     }
 
-    /// Returns the stance of an action, which the settings can declare as well as the application.
+    /// Returns the stance of a new action, which the settings can declare as well as the application.
     pub(super) fn stance(&self, pattern: &Pattern, declared: Stance) -> Stance {
+        self.fallback_check.note_action(pattern);
         if self.config.fallbacks.contains(pattern) { Stance::Fallback } else { declared }
     }
 

@@ -63,6 +63,19 @@ fn new_pattern_and_the_loss_of_its_last_provider_are_logged() {
 
 #[test]
 #[ignore = "slow"]
+fn fallback_that_names_no_action_causes_one_warning_after_the_first_worker() {
+    let agent = serving(&[], &["--pin", "cmd:*", "--fallback", "cmd:Resize;cmd:late;cmd:private"]);
+    agent.logs("offers nothing");
+    let mut worker = agent.connect();
+    worker.done(json!({"do": "private", "actions": ["cmd:private"], "priors": []}));
+    super::serve(&mut worker, "cmd:late");
+    agent.logs("the fallback cmd:Resize has no effect");
+    drop(worker);
+    assert_eq!(agent.terminate().err.matches("has no effect").count(), 1);
+}
+
+#[test]
+#[ignore = "slow"]
 fn pin_that_offers_nothing_causes_one_warning() {
     let pins = ["--pin", "timeline:list,shard:1;timeline:*;timeline:*,shard:0"];
     let server = serving(&["timeline:list=cat"], &pins);
