@@ -71,6 +71,8 @@ pub enum SharedCommand {
     },
     /// Print a backup of the shared keys, which `shared import` can restore.
     ///
+    /// Without a prefix, it also has the records of patterns, but no retirements or drains.
+    ///
     /// This fails if the agent knows of peers and can reach none, because its copy may be stale.
     Export {
         /// Export only the keys that start with this prefix.

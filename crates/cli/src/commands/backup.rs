@@ -3,12 +3,15 @@
 //! Each entry has its `value` as JSON, for people and scripts. If that JSON wouldn't restore the
 //! same bytes, or if a tool such as jq could change one of its numbers, the entry also has the bytes
 //! themselves in `msgpack`.
+//!
+//! The records of patterns are in `records`, because older versions import `entries` as they are.
 
 use std::collections::{BTreeSet, HashSet};
 use std::io::{self, Write};
 
 use grapevine_cluster::support::{MAX_VALUE_BYTES, is_route};
 use grapevine_embed::{stored_value, value_from_json};
+use grapevine_service::Record;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Number;
@@ -22,6 +25,7 @@ const NO_ENTRIES: &str = "it has no `entries`; use the output of `grapevine shar
                           which looks like {\"entries\": [{\"key\": \"a\", \"value\": 1}]}";
 const ENTRY_FIELDS: [&str; 7] =
     ["key", "value", "msgpack", "ttl_ms", "listed_ms", "writer", "written_ms"];
+const RECORD_FIELDS: [&str; 3] = ["pattern", "member", "hides"];
 
 #[derive(Deserialize)]
 struct Backup {
@@ -29,6 +33,7 @@ struct Backup {
     #[serde(default)]
     joining: bool,
     entries: Option<Vec<Entry<IgnoredAny>>>,
+    records: Option<Vec<Record>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -52,11 +57,12 @@ struct Entry<V> {
 #[derive(Debug, Default, PartialEq)]
 pub struct Contents {
     pub entries: Vec<ImportedEntry>,
+    pub records: Vec<Record>,
     /// The number of other entries, whose TTL has run out since the backup.
     pub expired: usize,
-    /// The number of records of routes, which are left out so that they can't undo a retirement.
+    /// The number of routes among the entries, which are left out so that they can't undo a retirement.
     pub routes: usize,
-    /// The entries' fields that are misspelled, or that a later version has added.
+    /// The fields of entries and records that are misspelled, or that a later version has added.
     pub unknown_fields: BTreeSet<String>,
     /// The size and the place of the largest value that was written by hand. Unlike exported ones,
     /// those have to keep to the agent's limit.
@@ -64,7 +70,12 @@ pub struct Contents {
 }
 
 /// Writes a backup as one line. It converts one entry at a time.
-pub fn write(entries: Vec<ExportedEntry>, now_ms: u64, mut out: impl Write) -> io::Result<()> {
+pub fn write(
+    entries: Vec<ExportedEntry>,
+    records: &[Record],
+    now_ms: u64,
+    mut out: impl Write,
+) -> io::Result<()> {
     out.write_all(br#"{"ok":true,"entries":["#)?;
     for (index, entry) in entries.into_iter().enumerate() {
         if index > 0 {
@@ -85,7 +96,11 @@ pub fn write(entries: Vec<ExportedEntry>, now_ms: u64, mut out: impl Write) -> i
         };
         out.write_all(printable_json(serde_json::to_string(&entry)?).as_bytes())?;
     }
-    out.write_all(b"]}\n")?;
+    out.write_all(b"]")?;
+    if !records.is_empty() {
+        write!(out, r#","records":{}"#, printable_json(serde_json::to_string(records)?))?;
+    }
+    out.write_all(b"}\n")?;
     out.flush()
 }
 
@@ -115,6 +130,9 @@ pub fn parse(text: &[u8], now_ms: u64) -> Result<Contents, String> {
     let text = str::from_utf8(text).map_err(|error| format!("it is not text ({error})"))?;
     let list = json_text::field(text.trim_ascii(), "entries").unwrap_or_default();
     let mut contents = Contents { unknown_fields: unknown_fields(list)?, ..Contents::default() };
+    contents.records = backup.records.unwrap_or_default();
+    let records = json_text::field(text.trim_ascii(), "records").unwrap_or_default();
+    contents.unknown_fields.extend(unknown_record_fields(records)?);
     for (index, (entry, text)) in entries.iter().zip(json_text::items(list)).enumerate() {
         let locate =
             |problem: &str| format!("entry {} (`{:.256}`): {problem}", index + 1, entry.key);
@@ -155,6 +173,20 @@ fn unknown_fields(entries: &str) -> Result<BTreeSet<String>, String> {
             }
             unknown.insert(field);
         }
+    }
+    Ok(unknown)
+}
+
+/// Fails for a retirement, which could undo a later protection.
+fn unknown_record_fields(records: &str) -> Result<BTreeSet<String>, String> {
+    let mut unknown = BTreeSet::new();
+    for (index, record) in json_text::items(records).enumerate() {
+        if json_text::field(record, "retired") == Some("true") {
+            let advice = "remove it, and use `grapevine retire`";
+            return Err(format!("record {}: a retirement can't be imported; {advice}", index + 1));
+        }
+        let fields = json_text::fields(record).map(|(field, _)| field);
+        unknown.extend(fields.filter(|field| !RECORD_FIELDS.contains(&field.as_str())));
     }
     Ok(unknown)
 }
@@ -206,7 +238,7 @@ mod tests {
             version: String::new(),
         };
         let mut text = Vec::new();
-        write(vec![entry], LISTED_MS, &mut text).unwrap();
+        write(vec![entry], &[], LISTED_MS, &mut text).unwrap();
         String::from_utf8(text).unwrap()
     }
 

@@ -1,6 +1,7 @@
 //! The commands that talk to a running agent.
 
 mod backup;
+mod backup_records;
 mod discovery;
 mod drain;
 pub mod filter;

@@ -15,8 +15,8 @@ use super::shared_write::{self, failure_of};
 use super::values::Refusal;
 use super::write::Writer;
 use super::{
-    PART_BYTES, aligned, backup, escaped, history, note, nothing, print, table_text, values, watch,
-    withheld,
+    PART_BYTES, aligned, backup, backup_records, escaped, history, note, nothing, print,
+    table_text, values, watch, withheld,
 };
 use crate::args::{ClientArgs, ControlArgs, SharedCommand, SharedWriteArgs, ValueArgs};
 use crate::client::{Client, Field, error_reply, field_of, refused};
@@ -99,7 +99,7 @@ fn delete(key: String, if_version: Option<String>, args: &SharedWriteArgs) -> Re
 }
 
 fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
-    let backup::Contents { entries, expired, routes, unknown_fields, largest_by_hand } =
+    let backup::Contents { entries, records, expired, routes, unknown_fields, largest_by_hand } =
         match read_backup(file) {
             Ok(contents) => contents,
             Err(failure) => return refuse_input(args, failure),
@@ -111,14 +111,15 @@ fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
         note(&format!("ignoring the keys under {ROUTES_PREFIX}, which could undo a retirement"));
     }
     let count = entries.len();
-    let mut reply = shared_write::run(args, |writer, fields| {
+    let mut reply = shared_write::run(args, move |writer, fields| {
         let limit = writer.health.get("value_bytes").as_u64().map_or(usize::MAX, |it| it as usize);
         if let Some((len, place)) = largest_by_hand.filter(|(len, _)| *len > limit) {
             let error = value_too_large(len, limit);
             let text = format!("nothing was imported: {place}{error}");
             return Ok(error_reply(&ReplyError::new(error.code(), text)));
         }
-        send_entries(writer, entries, fields)
+        let reply = send_entries(writer, entries, fields.clone())?;
+        backup_records::import(writer, &records, fields, reply)
     });
     if !reply.has("error") {
         reply.insert("imported", count.to_string());
@@ -137,7 +138,14 @@ fn import(file: &Path, args: &SharedWriteArgs) -> Result<(), Failure> {
         ),
         _ => failure_of(error),
     };
-    print(&args.client, reply, failure, |_| vec![summary])
+    let about_records = backup_records::describe(&reply);
+    if reply.has("error") && !args.client.json {
+        // These records are in force, although the command fails.
+        for line in &about_records {
+            note(line);
+        }
+    }
+    print(&args.client, reply, failure, |_| [vec![summary], about_records].concat())
 }
 
 /// Sends an import in parts, and returns the last reply. `fields` go into the last part.
@@ -215,7 +223,8 @@ fn read_backup(file: &Path) -> Result<backup::Contents, Failure> {
 fn export(prefix: &str, allow_stale: bool, agent: &ControlArgs) -> Result<(), Failure> {
     if is_route(prefix) {
         return Err(Failure::Failed(format!(
-            "backups leave out the keys under {ROUTES_PREFIX}; to see them, use `shared list`"
+            "backups leave out the keys under {ROUTES_PREFIX}; to see them, use `shared list`, and \
+             to save the records among them, export without a prefix"
         )));
     }
     let mut client = Client::connect_unchecked(agent.control.as_deref())?;
@@ -232,8 +241,9 @@ fn export(prefix: &str, allow_stale: bool, agent: &ControlArgs) -> Result<(), Fa
             "no shared key starts with {prefix:?}; to write a file, use `shared export > FILE`"
         )));
     }
+    let records = if prefix.is_empty() { backup_records::export(&mut client)? } else { Vec::new() };
     let out = BufWriter::new(io::stdout().lock());
-    Ok(backup::write(entries, unix_milliseconds(SystemTime::now()), out)?)
+    Ok(backup::write(entries, &records, unix_milliseconds(SystemTime::now()), out)?)
 }
 
 fn list(prefix: &str, args: &ClientArgs) -> Result<(), Failure> {
@@ -254,7 +264,7 @@ fn list(prefix: &str, args: &ClientArgs) -> Result<(), Failure> {
 pub fn print_entries(entries: Vec<ExportedEntry>, args: &ClientArgs) -> Result<(), Failure> {
     let mut out = BufWriter::new(io::stdout().lock());
     if args.json {
-        return Ok(backup::write(entries, unix_milliseconds(SystemTime::now()), out)?);
+        return Ok(backup::write(entries, &[], unix_milliseconds(SystemTime::now()), out)?);
     }
     let rows: Vec<Vec<Cell>> = entries.into_iter().map(row).collect();
     for line in aligned(&rows) {

@@ -9,7 +9,7 @@ use crate::harness::agent::free_address;
 use crate::harness::conversation::refusal;
 use crate::harness::{Agent, Ended, all_alive};
 
-fn import(agent: &Agent, text: &str, options: &[&str]) -> Ended {
+pub fn import(agent: &Agent, text: &str, options: &[&str]) -> Ended {
     let file = agent.folder.path().join("backup.json");
     fs::write(&file, text).unwrap();
     agent.run(&[&["shared", "import", file.to_str().unwrap()], options].concat())

@@ -76,7 +76,7 @@ fn commands_that_an_upgrade_needs_skip_the_check() {
     assert_eq!(old.run(&["health"]).done(), "alone\n");
     assert!(old.run(&["shared", "export"]).done().contains("entries"));
     old.run(&["leave"]).done();
-    assert_eq!(old.requests(), ["health", "shared_export", "health", "leave"]);
+    assert_eq!(old.requests(), ["health", "shared_export", "shared_export", "health", "leave"]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{calling, failure, knows, result, send, serve, serving};
+use crate::backups::import;
 use crate::harness::agent::free_address;
 use crate::harness::conversation::refusal;
 use crate::harness::{Agent, all_alive, until};
@@ -93,7 +94,7 @@ fn key_called_fallback_is_still_published() {
 }
 
 #[test]
-fn backups_leave_records_out() {
+fn backups_leave_routes_out_of_their_entries() {
     let host = with_absent_pattern();
     host.run(&["shared", "set", "grapevine/mine", "1"]).done();
     for argument in ["", "grapevine/", "--allow-stale"] {
@@ -104,6 +105,66 @@ fn backups_leave_records_out() {
     assert!(error.contains("backups leave out"), "{error}");
     let reply = host.connect().done(json!({"do": "shared_export", "prefix": ROUTES}));
     assert_eq!(reply["entries"], json!([]));
+}
+
+#[test]
+fn backup_without_a_prefix_carries_records_but_no_retirements_or_drains() {
+    let host = with_absent_pattern();
+    host.run(&["drain", &host.peer]).done();
+    let backup = host.run(&["shared", "export"]).done();
+    assert!(!backup.contains(r#""key""#), "{backup}");
+    let records = json!([{"pattern": DRY, "hides": "cmd:purge"}]);
+    assert_eq!(backup.parse::<Value>().unwrap()["records"], records);
+    host.run(&["shared", "set", "flag", "1"]).done();
+    assert!(!host.run(&["shared", "export", "f"]).done().contains("records"));
+    host.run(&["retire", DRY]).done();
+    assert!(!host.run(&["shared", "export"]).done().contains("records"));
+}
+
+#[test]
+fn import_adds_a_record_unless_the_cluster_has_a_value_or_a_deletion() {
+    let backup = with_absent_pattern().run(&["shared", "export"]).done();
+    let host = serving(&[PURGE], &[]);
+    let added = import(&host, &backup, &[]).done();
+    assert!(added.contains(&format!("grapevine retire '{DRY}'")), "{added}");
+    assert_eq!(failure(&mut host.connect(), DRY).0, "act_not_found");
+    for removal in [&["retire", DRY][..], &["shared", "delete", RECORD]] {
+        host.run(removal).done();
+        let skipped = import(&host, &backup, &[]).done();
+        assert!(skipped.contains("skipped 1") && !skipped.contains("retire"), "{skipped}");
+        assert_eq!(result(&mut host.connect(), DRY), json!(["general"]));
+    }
+}
+
+#[test]
+fn records_that_do_not_fit_leave_the_keys_alone() {
+    let host = serving(&[PURGE], &[]);
+    let record = |number| json!({"pattern": format!("cmd:purge,n:{number}"), "hides": "cmd:purge"});
+    let records: Value = (0..1_030).map(record).collect();
+    let backup = json!({"entries": [{"key": "flag", "value": 1}], "records": records});
+    let ended = import(&host, &backup.to_string(), &["--json"]);
+    assert!(ended.status == Some(0) && ended.err.contains("no room for 6"), "{ended:?}");
+    let reply: Value = serde_json::from_slice(&ended.out).unwrap();
+    assert_eq!(reply["records"]["added"].as_array().unwrap().len(), 1_024);
+    assert_eq!(host.run(&["shared", "get", "flag"]).done(), "1\n");
+}
+
+#[test]
+fn backup_with_a_bad_record_changes_nothing() {
+    let host = serving(&[PURGE], &[]);
+    for record in [json!({"pattern": DRY, "retired": true}), json!({"pattern": "a:"}), json!(1)] {
+        let backup = json!({"entries": [{"key": "flag", "value": 1}], "records": [record]});
+        assert!(import(&host, &backup.to_string(), &[]).failed().contains("nothing was imported"));
+    }
+    assert_eq!(host.run(&["shared", "list"]).done(), "");
+}
+
+#[test]
+fn client_cannot_set_a_route() {
+    let set = json!({"do": "shared_set", "key": RECORD, "value": 1});
+    let reply = serving(&[PURGE], &[]).connect().ask(set);
+    refusal("reserved_key", &reply);
+    assert_eq!(reply["error"]["not_run"], true);
 }
 
 #[test]
