@@ -176,7 +176,7 @@ class Router {
       const remote = this.#routes.remoteFor(message.msg, local, among)
       return remote ? { remote } : { local }
     }
-    const target = await this.#forwardToBest(message, route, find, async (search) => {
+    const prepare = async (/** @type {Search} */ search) => {
       const isMissing = () =>
         !(local ??= this.#internals.findLocal(message.msg)) && !search.best.remote
       const mustWait = () =>
@@ -184,7 +184,9 @@ class Router {
       if (mustWait()) await this.#holdWhile(mustWait, message, { hasFallback: Boolean(local) })
       const { remote } = search.best
       if (remote) this.#internals.rename(message, remote.name)
-    })
+    }
+    const madeBy = this.#internals.parentPattern(message.meta)
+    const target = await this.#forwardToBest(message, route, find, prepare, madeBy)
     if (target.remote) return
     if (!local && this.#member.problem) throw this.#member.problem
     if (local && route?.entry !== undefined && local.pattern !== route.entry) {
@@ -272,9 +274,24 @@ class Router {
    * @param {Route | undefined} route
    * @param {(among: Among) => Target} find
    * @param {(search: Search) => Promise<void>} prepare
+   * @param {string} [madeBy] The pattern of an action that must not be the fallback.
    */
-  async #forwardToBest(message, route, find, prepare) {
-    const search = new Search(this.#routes, this.#directory, message.msg, find)
+  async #forwardToBest(message, route, find, prepare, madeBy) {
+    const search = new Search(this.#routes, this.#directory, message.msg, find, madeBy)
+    try {
+      return await this.#tryInTurn(search, message, route, prepare)
+    } catch (error) {
+      throw search.mostTruthful(error)
+    }
+  }
+
+  /**
+   * @param {Search} search
+   * @param {Message} message
+   * @param {Route | undefined} route
+   * @param {(search: Search) => Promise<void>} prepare
+   */
+  async #tryInTurn(search, message, route, prepare) {
     for (;;) {
       await prepare(search)
       const target = search.next()

@@ -23,18 +23,22 @@
  * @property {true} [isDeparted] The call only asks the agent about a departed pattern.
  */
 
+// The errors after which the agent repeats an idempotent call at another provider.
+const LOST = ['connection_lost', 'stopped']
+
 class Search {
   #routes
   #directory
   #msg
   #find
+  #madeBy
   /**
    * The patterns that the agent has said are neither offered nor recorded.
    * @type {Pattern[]}
    */
   #gone = []
   /**
-   * The patterns that had no handler for a call with `hasFallback`.
+   * The patterns that had no provider left for a call with `hasFallback`.
    * @type {Pattern[]}
    */
   #unserved = []
@@ -43,14 +47,21 @@ class Search {
    * @type {Error | undefined}
    */
   #departure
+  /**
+   * The error of a try after which an idempotent call may have run.
+   * @type {Error | undefined}
+   */
+  #lost
 
   /**
    * @param {Routes} routes
    * @param {Directory} directory
    * @param {Fields} msg
    * @param {(among: Among) => Target} find
+   * @param {string} [madeBy] The pattern of the action that sends the message.
    */
-  constructor(routes, directory, msg, find) {
+  constructor(routes, directory, msg, find, madeBy) {
+    this.#madeBy = madeBy
     this.#routes = routes
     this.#directory = directory
     this.#msg = msg
@@ -73,7 +84,7 @@ class Search {
     if (fallbacks.length === 0) return best
     const targets = this.#routes.isAbsent(best.remote) ? fallbacks : [best, ...fallbacks]
     const untried = targets.find(({ remote }) => !remote?.isAmong(this.#unserved))
-    // If none has a handler, the call waits for the best of them.
+    // If none has a provider in service, the best of them decides how the call ends.
     return untried ? { ...untried, hasFallback: true } : targets[0]
   }
 
@@ -92,6 +103,8 @@ class Search {
     for (;;) {
       const target = { ...this.#find({ ignored }), standsFor: best }
       const { remote, local } = target
+      // As a fallback, that action would send the same message again.
+      if ((remote?.name ?? local?.pattern) === this.#madeBy) return fallbacks
       if (local && routes.localFallbacks.has(local.pattern)) return [...fallbacks, target]
       if (!remote || !routes.isRemoteFallback(remote) || isObserved(remote)) return fallbacks
       fallbacks.push(target)
@@ -106,6 +119,11 @@ class Search {
    * @param {any} error
    */
   async recover(remote, { hasFallback, standsFor }, error) {
+    if (hasFallback && this.#msg.idempotent$ && LOST.includes(error.code) && !error.notRun) {
+      this.#lost = error
+      this.#unserved.push(remote)
+      return
+    }
     if (error.code !== 'act_not_found' || !error.notRun) throw error
     const { absent, recorded } = error.details ?? {}
     const isRecorded = absent !== undefined && recorded !== false
@@ -123,6 +141,14 @@ class Search {
     if (absent === undefined) this.#routes.departed.forget(remote)
     else this.#departure ??= error
     this.#gone.push(remote)
+  }
+
+  /**
+   * Keeps an error from saying that nothing has run, if an earlier try may have.
+   * @param {any} error
+   */
+  mostTruthful(error) {
+    return (error.notRun && this.#lost) || error
   }
 
   /** @returns {Target} */

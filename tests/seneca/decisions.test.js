@@ -57,7 +57,7 @@ async function outcome(row) {
     return remote ? { remote } : { local }
   }
   const directory = { isObserved: () => false, parse, refresh: async () => {} }
-  const search = new Search(routes, directory, msg, find)
+  const search = new Search(routes, directory, msg, find, row.call?.made_by)
   for (;;) {
     const target = search.next()
     if (target.local) return `${target.standsFor ? 'fall back to' : 'run'} ${local.pattern}`

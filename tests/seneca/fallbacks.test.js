@@ -87,6 +87,24 @@ for (const [name, start] of Object.entries(CALLERS)) {
     })
   }
 
+  test(`${name} that is a fallback takes the calls that a provider refuses, or loses if idempotent`, async (t) => {
+    const place = await cluster(t)
+    const app = await start(place, fallback(SHOP))
+    let failure = { code: 'busy', notRun: true }
+    let tries = 0
+    await place.node.serve(PAY, () => {
+      tries++
+      throw Object.assign(new Error('no'), failure)
+    })
+    await until('the canary has refused', async () => {
+      assert.equal(await outcome(act(app, PAY)), SHOP)
+      return tries > 0
+    })
+    failure = { code: 'connection_lost' }
+    assert.equal(await outcome(act(app, PAY)), 'connection_lost')
+    assert.equal(await outcome(act(app, `${PAY},idempotent$:true`)), SHOP)
+  })
+
   test(`${name} that is a fallback takes the calls of a recorded pattern`, async (t) => {
     const place = await cluster(t)
     const ordinary = await place.attach(seneca(answering(SHOP)))
@@ -96,6 +114,21 @@ for (const [name, start] of Object.entries(CALLERS)) {
     await fails(act(ordinary, PAY), 'act_not_found')
   })
 }
+
+test('a call does not move to the fallback that has made it', async (t) => {
+  const { attach, node } = await cluster(t)
+  await node.serve(PAY, () => {
+    throw Object.assign(new Error('no'), { code: 'busy', notRun: true })
+  })
+  const app = await attach(
+    seneca().add(fallback(SHOP), function (msg, reply) {
+      if (msg.cmd) reply({ by: SHOP })
+      else outcome(act(this, PAY)).then((by) => reply({ by }))
+    }),
+  )
+  assert.equal(await outcome(act(app, SHOP)), 'busy')
+  assert.equal(await outcome(act(app, PAY)), SHOP)
+})
 
 test('a new process neither runs a hidden action nor ends a prior, until `retire`', async (t) => {
   for (const [setUp, afterwards] of [

@@ -34,6 +34,8 @@ pub(crate) enum Ending {
     Failed,
     /// It failed because its pattern has no provider.
     Absent,
+    /// It has gone on to a fallback, and counts as that pattern's call.
+    Moved,
 }
 
 /// How a pattern without a provider ranks when room is needed. The lowest goes first, so that jobs
@@ -76,6 +78,10 @@ impl Meters {
     pub(crate) fn add(&self, pattern: &Pattern, sample: Sample) -> bool {
         let mut table = self.0.lock();
         let Some(Meter { stats, gone }) = table.meters.get_mut(pattern) else { return false };
+        if sample.ending == Ending::Moved {
+            stats.moved_calls += 1;
+            return true;
+        }
         let (count, errors, time) = match sample.side {
             Side::Caller => (&mut stats.calls, &mut stats.call_errors, &mut stats.call_time),
             Side::Provider => {

@@ -111,6 +111,13 @@ fn by_pattern(text: &mut Text, patterns: &[PatternStats]) {
         "Calls that failed because their pattern had no provider.",
         missed.map(|(label, it)| (label.clone(), it.absent_calls)),
     );
+    let moved = labeled.iter().filter(|(_, it)| it.moved_calls > 0);
+    text.family(
+        "service_pattern_moved_calls_total",
+        "counter",
+        "Calls that went to a fallback although their pattern had a provider in service.",
+        moved.map(|(label, it)| (label.clone(), it.moved_calls)),
+    );
 }
 
 fn totals(

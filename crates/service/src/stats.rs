@@ -88,6 +88,9 @@ pub struct PatternStats {
     pub absent: bool,
     /// How many of `call_errors` were due to the pattern's absence.
     pub absent_calls: u64,
+    /// How many calls went on to a [fallback](crate::Service::add_fallback) although the pattern had
+    /// a provider in service. If they succeed, they count among the fallback's `calls`.
+    pub moved_calls: u64,
     /// If the pattern has no provider, the member that offered it last, if this one saw that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_provider: Option<Name>,
@@ -105,6 +108,7 @@ impl PatternStats {
             request_time: Duration::ZERO,
             absent: false,
             absent_calls: 0,
+            moved_calls: 0,
             last_provider: None,
         }
     }

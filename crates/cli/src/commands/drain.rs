@@ -68,7 +68,8 @@ pub fn undrain(member: &str, args: &ClientArgs) -> Result<(), Failure> {
 
 /// What still depends on a drained member.
 struct Remains {
-    /// Its patterns that no member in service offers, or offers as a fallback if it does.
+    /// Its patterns that no member in service offers, or offers as a fallback if it does, and
+    /// whose calls no fallback in service takes.
     sole_patterns: BTreeSet<String>,
     /// Its keys under [`SERVICE_PREFIX`] that it hasn't withdrawn.
     remaining_keys: BTreeSet<String>,
@@ -107,8 +108,14 @@ impl Remains {
             without_others(of_member(&offered), &offered)
         };
         let remaining_keys = of_member(&keys);
+        let mut sole_patterns = BTreeSet::new();
+        for pattern in &sole("patterns") | &sole("fallbacks") {
+            if !has_fallback_in_service(client, &pattern)? {
+                sole_patterns.insert(pattern);
+            }
+        }
         Ok(Remains {
-            sole_patterns: &sole("patterns") | &sole("fallbacks"),
+            sole_patterns,
             sole_keys: without_others(&of_member(before) | &remaining_keys, &keys),
             remaining_keys,
         })
@@ -132,6 +139,13 @@ impl Remains {
         }
         lines.iter().map(|line| printable(line)).collect()
     }
+}
+
+/// Asks the agent where a pattern's own message would go.
+fn has_fallback_in_service(client: &mut Client, pattern: &str) -> Result<bool, Failure> {
+    let reply = client.exchange("route", &[("message", pattern.into())])?;
+    let fallback = reply.object("chosen").filter(|it| it.get("as_fallback") == true);
+    Ok(fallback.is_some_and(|it| it.objects("providers").any(|it| it.get("drained") != true)))
 }
 
 fn service_keys(client: &mut Client) -> Result<Vec<Held>, Failure> {

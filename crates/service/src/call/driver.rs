@@ -9,7 +9,7 @@ use log::Level;
 use crate::actions::Target;
 use crate::actions::queue::gone_before;
 use crate::call::history::{History, Stop};
-use crate::call::place::Place;
+use crate::call::place::{Place, Selected};
 use crate::call::report;
 use crate::call::request::Request;
 use crate::client::connection::Reply;
@@ -101,12 +101,12 @@ impl Driver {
             return None;
         }
         let decision = request.choose();
+        self.remember(&decision);
         let mut first = self.next_try(&decision)?;
         first.sent = first
             .provider()
             .and_then(|it| self.request.send_ahead(it, first.routing(&self.request)));
         let reply = first.sent.as_ref().map(|sent| sent.pending.reply.clone());
-        self.remember(&decision);
         self.state = State::Sending(first);
         reply
     }
@@ -141,26 +141,30 @@ impl Driver {
     fn route(&mut self, after: After) -> State {
         let (decision, version) = self.decide();
         self.remember(&decision);
-        let Some(route) = decision.route() else { return self.give_up(decision) };
-        let serving = route.serving();
+        if decision.route().is_none() {
+            return self.give_up(decision);
+        }
+        let serving = decision.routes().map(Route::serving).sum();
         if matches!(after, After::Wait { serving: before } if serving > before) {
             self.history.begin_rush(sync::now(), self.request.deadline);
         }
         if let Some(next) = self.next_try(&decision) {
             if let After::Setback { from, reason } = after {
-                report::fail_over(
-                    &self.request,
-                    from.as_deref(),
-                    next.provider().map(|it| &**it),
-                    reason,
-                );
+                let to = next.provider().map(|it| &**it);
+                report::fail_over(&self.request, from.as_deref(), to, reason);
             }
             return State::Sending(next);
         }
-        if !self.request.can_wait(route, &self.history) {
+        if self.is_for_callers_fallback() {
+            // "Not found" tells the caller's own router to go on.
+            self.count_moves(decision.routes());
+            self.history.forget_refusals();
             return self.give_up(decision);
         }
-        let pattern = &route.pattern;
+        let awaited = decision.routes().find(|route| self.request.can_wait(route, &self.history));
+        let Some(pattern) = awaited.map(|route| route.pattern.clone()) else {
+            return self.give_up(decision);
+        };
         log_limited!(Level::Debug, pattern, "a call waits for the next worker for {pattern}");
         State::AwaitingWorker { version, serving }
     }
@@ -218,7 +222,7 @@ impl Driver {
             let version = runtime.directory.version();
             let decision = self.request.choose();
             let is_final = match decision {
-                Decision::Run(_) | Decision::Vacant(_) => true,
+                Decision::Run(..) | Decision::Vacant(_) => true,
                 Decision::NoMatch => has_caught_up,
                 _ => has_caught_up && runtime.directory.version() == version,
             };
@@ -236,15 +240,36 @@ impl Driver {
         self.own = decision.route().and_then(Route::target);
     }
 
-    fn next_try(&self, decision: &Decision) -> Option<Try> {
+    /// Whether the caller has a fallback of its own, which the call may move to.
+    fn is_for_callers_fallback(&self) -> bool {
+        self.request.has_fallback && self.history.allows_move()
+    }
+
+    /// Counts the call for the routes that it leaves to a fallback although they are in service.
+    /// Otherwise, a provider that refuses everything would show no errors.
+    fn count_moves<'r>(&mut self, left: impl Iterator<Item = &'r Route>) {
+        for route in left {
+            if self.request.is_in_service(route, &self.history)
+                && self.history.note_move(&route.pattern)
+            {
+                report::count_move(&self.request, &route.pattern);
+            }
+        }
+    }
+
+    fn next_try(&mut self, decision: &Decision) -> Option<Try> {
+        let Selected { route, place, prospect } =
+            self.request.take_place(decision, &self.history)?;
+        if prospect.is_drained && self.is_for_callers_fallback() {
+            return None;
+        }
+        self.count_moves(decision.routes().take(prospect.rank));
+        self.routed_by = Some(route.pattern.clone());
         let Driver { request, history, .. } = self;
-        let route = decision.route()?;
-        let place = request.place(route, history)?;
         let begun = sync::now();
         // If all replicas are joining, there may be no time to ask each of them.
         let is_late = history.has(&route.pattern, Mark::Joining)
             && request.deadline.saturating_duration_since(begun) < request.timeout / 4 * 3;
-        let is_untried = history.mark(&route.pattern, place.provider()).is_none();
         Some(Try {
             route: route.clone(),
             receiver: match place {
@@ -252,7 +277,7 @@ impl Driver {
                 Place::Remote(offer) => Receiver::Remote(offer.provider.clone()),
             },
             health: request.health(place).clone(),
-            unless_joining: route.has_replicas() && is_untried && !is_late,
+            unless_joining: route.has_replicas() && prospect.mark.is_none() && !is_late,
             begun,
             sent: None,
         })

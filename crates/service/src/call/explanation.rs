@@ -4,6 +4,7 @@ use grapevine_cluster::Name;
 use serde::Serialize;
 
 use crate::actions::Stance;
+use crate::call::history::History;
 use crate::call::place::Place;
 use crate::call::request::Request;
 use crate::fields::Fields;
@@ -58,17 +59,18 @@ impl Request {
         let constraints = self.constraints();
         let candidates = self.runtime.candidates(self.caller, &fields);
         let decision = choose(&candidates, &fields, &constraints);
+        let chosen = self.choice(&decision);
         let ranked = rank(&candidates, &fields, &constraints);
         let mut others = Vec::new();
-        if let Some(chosen) = decision.pattern() {
-            for other in ranked.iter().filter(|it| it.pattern != *chosen) {
-                let reason = why_not(&other.pattern, chosen);
+        if let Some(chosen) = &chosen {
+            for other in ranked.iter().filter(|it| it.pattern != chosen.pattern) {
+                let reason = why_not(other, &chosen.pattern);
                 let providers = self.offerings(other);
                 others.push(Other { pattern: other.pattern.clone(), providers, reason });
             }
         }
         others.extend(self.out_of_reach(&fields, &ranked));
-        let without = decision.route().and_then(|chosen| {
+        let without = chosen.as_ref().filter(|it| !it.providers.is_empty()).and_then(|chosen| {
             let rest = candidates.without(&chosen.pattern, &fields);
             self.choice(&choose(&rest, &fields, &constraints))
         });
@@ -76,7 +78,7 @@ impl Request {
             let pattern = self.runtime.routes.departed(&fields, |_| true)?;
             Some(Choice { pattern, as_fallback: false, providers: Vec::new() })
         };
-        Explanation { chosen: self.choice(&decision).or_else(departed), others, without }
+        Explanation { chosen: chosen.or_else(departed), others, without }
     }
 
     /// Returns the patterns that would match if the message were all pattern, and had no shard.
@@ -101,9 +103,10 @@ impl Request {
     }
 
     fn choice(&self, decision: &Decision) -> Option<Choice> {
-        let route = decision.route();
+        let selected = self.select(decision, &History::default());
+        let route = selected.map(|it| it.route).or(decision.route());
         Some(Choice {
-            pattern: decision.pattern()?.clone(),
+            pattern: route.map(|route| &route.pattern).or(decision.pattern())?.clone(),
             as_fallback: route.is_some_and(|route| route.as_fallback),
             providers: route.map(|route| self.offerings(route)).unwrap_or_default(),
         })
@@ -126,8 +129,11 @@ impl Request {
     }
 }
 
-fn why_not(other: &Pattern, winner: &Pattern) -> String {
-    match difference(winner, other) {
+fn why_not(other: &Route, winner: &Pattern) -> String {
+    match difference(winner, &other.pattern) {
+        difference if difference.order().is_gt() && other.serving() > 0 => {
+            "it is a better match but is out of service, so the fallback stands in".to_owned()
+        }
         difference if difference.order().is_gt() => {
             "it is a better match but has no handler, so the fallback stands in".to_owned()
         }

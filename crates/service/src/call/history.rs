@@ -39,6 +39,12 @@ pub(super) struct Stop {
 #[derive(Default)]
 pub(super) struct History {
     marks: Vec<(Stop, Mark)>,
+    /// The providers that have said that they no longer offer the pattern.
+    left: Vec<Stop>,
+    /// The patterns that the call has moved away from.
+    moved_from: Vec<Pattern>,
+    /// Whether a provider has said that the call belongs to a better pattern, which is absent.
+    is_hidden: bool,
     /// Once an awaited worker is back, the call retries an overloaded provider until this time.
     rush_ends: Option<Instant>,
     reconnections: usize,
@@ -51,6 +57,13 @@ pub(super) struct History {
 }
 
 impl Setback {
+    fn is_withdrawal(&self) -> bool {
+        let Setback::Refused(error) = self else { return false };
+        error.is_vacant()
+            || error.is_withdrawn()
+            || matches!(error, ActError::NotFound { .. } | ActError::Stopped)
+    }
+
     /// For the log, because the provider's own words could contain a value.
     pub(super) fn reason(&self) -> &'static str {
         match self {
@@ -89,8 +102,30 @@ impl History {
         self.marks.iter().any(|(stop, other)| *other == mark && stop.pattern == *pattern)
     }
 
+    /// Whether a provider has said that it no longer offers a pattern.
+    pub(super) fn has_left(&self, pattern: &Pattern, provider: Option<&Arc<Provider>>) -> bool {
+        self.left.iter().any(|stop| stop.is(pattern, provider))
+    }
+
+    /// If the call belongs to a better pattern, moving on to a fallback would skip an action.
+    pub(super) fn allows_move(&self) -> bool {
+        !self.is_hidden
+    }
+
+    /// Notes that the call moves from a pattern to a fallback, and returns whether that is new.
+    pub(super) fn note_move(&mut self, from: &Pattern) -> bool {
+        let is_new = !self.moved_from.contains(from);
+        if is_new {
+            self.moved_from.push(from.clone());
+        }
+        is_new
+    }
+
     pub(super) fn note(&mut self, stop: &Stop, setback: Setback, now: Instant) {
         let before = self.mark(&stop.pattern, stop.provider.as_ref());
+        if setback.is_withdrawal() && !self.has_left(&stop.pattern, stop.provider.as_ref()) {
+            self.left.push(stop.clone());
+        }
         let addr = || stop.provider.as_ref().map(|it| it.addr.clone()).unwrap_or_default();
         let broken = if before == Some(Mark::Broken) { Mark::Excluded } else { Mark::Broken };
         let mark = match setback {
@@ -131,6 +166,7 @@ impl History {
         if error.is_vacant() {
             return Mark::Awaited;
         }
+        self.is_hidden |= matches!(error, ActError::NotFound { miss: Some(_), .. });
         // The calls that have waited arrive together, and may not all fit in the new inbox.
         let is_rush =
             error.code() == code::OVERLOADED && self.rush_ends.is_some_and(|end| now < end);
@@ -155,6 +191,12 @@ impl History {
     pub(super) fn begin_rush(&mut self, now: Instant, deadline: Instant) {
         // Leave half of the time for the handler, because a refusal beats a timeout.
         self.rush_ends = Some(now + deadline.saturating_duration_since(now) / 2);
+    }
+
+    /// Drops the errors of the tries that have run nothing.
+    pub(super) fn forget_refusals(&mut self) {
+        self.refused = None;
+        self.problems.clear();
     }
 
     /// Keeps the last try's error from saying that nothing has run, if an earlier try may have.

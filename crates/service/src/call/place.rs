@@ -1,4 +1,4 @@
-//! Asks the router which of a route's providers gets a call.
+//! Asks the router which provider gets a call.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,7 +11,7 @@ use crate::client::provider::Provider;
 use crate::outliers::{Health, Record};
 use crate::routing::{self, Local, Mark, Preferences, Prospect};
 use crate::runtime::Runtime;
-use crate::snapshot::Route;
+use crate::snapshot::{Decision, Route};
 use crate::sync;
 
 /// Where an action runs.
@@ -19,6 +19,13 @@ use crate::sync;
 pub(super) enum Place<'a> {
     Local(&'a Local<Target>),
     Remote(&'a Offer),
+}
+
+/// The place that gets a try.
+pub(super) struct Selected<'a> {
+    pub(super) route: &'a Route,
+    pub(super) place: Place<'a>,
+    pub(super) prospect: Prospect,
 }
 
 impl<'a> Place<'a> {
@@ -58,28 +65,55 @@ impl<'a> Place<'a> {
 
 impl Request {
     /// Returns the place for the next try, if any is left.
-    pub(super) fn place<'r>(&self, route: &'r Route, history: &History) -> Option<Place<'r>> {
-        // A call that names its member ignores ejection, and waits there if the pattern is vacant.
-        let is_routed = self.metadata.is_routed;
-        let places = || Place::all(route).filter(|place| !is_routed || !place.is_vacant());
+    pub(super) fn take_place<'d>(
+        &self,
+        decision: &'d Decision,
+        history: &History,
+    ) -> Option<Selected<'d>> {
+        loop {
+            let selected = self.select(decision, history)?;
+            let is_probe = self.metadata.is_routed && selected.prospect.standing.is_probe_due();
+            // Another call may have taken the probe meanwhile.
+            if !is_probe || self.health(selected.place).admits(sync::now()) {
+                return Some(selected);
+            }
+        }
+    }
+
+    /// Like [`Request::take_place`], but without any effect.
+    pub(super) fn select<'d>(
+        &self,
+        decision: &'d Decision,
+        history: &History,
+    ) -> Option<Selected<'d>> {
+        let routes = decision.routes().take(if history.allows_move() { usize::MAX } else { 1 });
+        // A call that names its member waits there if the pattern is vacant.
+        let has_handler = |place: &Place<'_>| !self.metadata.is_routed || !place.is_vacant();
+        let now = sync::now();
+        let mut prospects = Vec::new();
+        for (rank, route) in routes.clone().enumerate() {
+            let can_wait = self.metadata.is_routed && self.can_wait(route, history);
+            let prospect =
+                |place| Prospect { rank, can_wait, ..self.prospect(place, route, history, now) };
+            prospects.extend(Place::all(route).filter(has_handler).map(prospect));
+        }
         let preferences = Preferences {
             is_sharded: self.shard.is_some(),
             prefers_zone: self.runtime.config.prefer_zone,
-            can_wait: is_routed && self.can_wait(route, history),
             luck: sync::unpredictable(),
         };
-        loop {
-            let now = sync::now();
-            let prospects =
-                Vec::from_iter(places().map(|place| self.prospect(place, route, history, now)));
-            let index = routing::select(&prospects, preferences)?;
-            let place = places().nth(index)?;
-            let is_probe = is_routed && prospects[index].standing.is_probe_due();
-            // Another call may have taken the probe meanwhile.
-            if !is_probe || self.health(place).admits(now) {
-                return Some(place);
-            }
-        }
+        let index = routing::select(&prospects, preferences)?;
+        let places = |route| Place::all(route).filter(has_handler).map(move |place| (route, place));
+        let (route, place) = routes.flat_map(places).nth(index)?;
+        Some(Selected { route, place, prospect: prospects[index] })
+    }
+
+    /// Whether a route has a provider that should take calls, as far as this call has found out.
+    pub(super) fn is_in_service(&self, route: &Route, history: &History) -> bool {
+        Place::all(route).any(|place| {
+            let has_left = history.has_left(&route.pattern, place.provider());
+            !place.is_vacant() && !place.is_drained(&self.runtime) && !has_left
+        })
     }
 
     /// Whether a provider that can't take the call now is expected to take it soon.
@@ -116,6 +150,7 @@ impl Request {
             weight: self.shard.as_ref().map_or(0, |key| name().weight(key)),
             standing: self.health(place).standing(now),
             mark: history.mark(&route.pattern, provider),
+            ..Prospect::default()
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Logs and counts a call, from the decisions that were made for it.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use log::Level;
 
@@ -44,6 +44,18 @@ pub(super) fn measure(request: &Request, routed_by: Option<&Pattern>, outcome: &
     let Some(pattern) = pattern else { return };
     let time = (sync::now() + request.timeout).saturating_duration_since(request.deadline);
     request.runtime.measure(pattern, Sample { side: Side::Caller, time, ending });
+}
+
+/// Counts and logs a call that goes to a fallback although its pattern has a provider in service.
+pub(super) fn count_move(request: &Request, from: &Pattern) {
+    let sample = Sample { side: Side::Caller, time: Duration::ZERO, ending: Ending::Moved };
+    request.runtime.measure(from, sample);
+    log_limited!(
+        Level::Warn,
+        from,
+        "a call for {from} goes to a fallback, because its providers have refused it or can't be \
+         reached; if that goes on, check them"
+    );
 }
 
 /// Records the outcome of a call that began at `begun` for outlier ejection. `health` belongs to one

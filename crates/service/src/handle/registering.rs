@@ -60,8 +60,9 @@ impl Service {
     /// Registers a *fallback*: an action that can handle every message that it matches.
     ///
     /// If it is the next best action for a message, it takes the call as soon as the more specific
-    /// pattern has no provider. So a canary can simply stop, and a rollback needs no command. But it
-    /// also takes the calls of a tenant's own worker or a dry run, so only use it if that is safe.
+    /// pattern has no provider in service that takes it. So a canary can simply stop, or refuse calls.
+    /// But a fallback also takes the calls of a tenant's own worker or a dry run, so only use it if
+    /// that is safe.
     ///
     /// ```
     /// # let service = grapevine_service::Service::builder().start()?;

@@ -77,6 +77,8 @@ pub(crate) struct Constraints<'a> {
     /// It is a call to all whose receivers overlap on purpose, as Seneca's observers do, so no
     /// pattern hides another.
     pub(crate) is_for_observers: bool,
+    /// The action whose handler makes the call. As a fallback, it would make the same call again.
+    pub(crate) made_by: Option<&'a Pattern>,
     /// The patterns whose actions have passed the call on.
     pub(crate) passed: &'a [Pattern],
     /// Like `passed`, but only for this member's actions.

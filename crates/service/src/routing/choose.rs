@@ -10,8 +10,8 @@ use crate::routing::route::Route;
 
 /// What happens to a call.
 pub(crate) enum Decision<A, O> {
-    /// It goes to one of this route's providers.
-    Run(Route<A, O>),
+    /// It goes to a provider of this route or, if none of them takes it, of the fallbacks that follow.
+    Run(Route<A, O>, Vec<Route<A, O>>),
     /// It waits for this route's next worker.
     Vacant(Route<A, O>),
     /// It fails, because its pattern has no provider.
@@ -24,9 +24,15 @@ pub(crate) enum Decision<A, O> {
 impl<A, O> Decision<A, O> {
     pub(crate) fn route(&self) -> Option<&Route<A, O>> {
         match self {
-            Decision::Run(route) | Decision::Vacant(route) => Some(route),
+            Decision::Run(route, _) | Decision::Vacant(route) => Some(route),
             Decision::Absent(_) | Decision::NotAtMember(_) | Decision::NoMatch => None,
         }
+    }
+
+    /// Returns the routes that the call may take, in order.
+    pub(crate) fn routes(&self) -> impl Iterator<Item = &Route<A, O>> + Clone {
+        let fallbacks = if let Decision::Run(_, fallbacks) = self { &fallbacks[..] } else { &[] };
+        self.route().into_iter().chain(fallbacks)
     }
 
     pub(crate) fn pattern(&self) -> Option<&Pattern> {
@@ -71,7 +77,7 @@ pub(crate) fn choose_for_workers<'c, A: Clone, O: Offered>(
     let decision = |own: &Local<A>| {
         let route = Route::local(own.clone());
         if constraints.is_for_observers {
-            return Decision::Run(route);
+            return Decision::Run(route, Vec::new());
         }
         decide(
             behind_protection(vec![route], candidates, message, constraints),
@@ -97,17 +103,23 @@ fn decide<A, O: Offered>(
         Destination::Incoming { chosen } => chosen,
         _ => None,
     };
-    let Some(mut route) = first_or_fallback(ranked) else {
+    let mut ranked = ranked.into_iter();
+    let Some(best) = ranked.next() else {
         let is_missing = |it: &&Pattern| !candidates.local.iter().any(|own| own.goes_by(it));
         return chosen.filter(is_missing).cloned().map_or(Decision::NoMatch, Decision::NotAtMember);
     };
+    let is_routed = matches!(constraints.destination, Destination::Anywhere | Destination::Shard);
+    let made_by = constraints.made_by.filter(|_| is_routed);
+    let (mut route, mut fallbacks) = with_fallbacks(best, ranked, made_by);
     if !constraints.may_answer(&route.pattern) {
         return Decision::NoMatch;
     }
     if constraints.as_fallback {
         route = route.into_fallback();
     }
-    let is_routed = matches!(constraints.destination, Destination::Anywhere | Destination::Shard);
+    if !is_routed {
+        fallbacks.clear();
+    }
     if route.is_absent() {
         return if is_routed {
             Decision::Absent(route.pattern)
@@ -117,7 +129,7 @@ fn decide<A, O: Offered>(
     }
     // A call that has nowhere else to go waits for a worker at its provider.
     if route.has_handler() || !is_routed {
-        Decision::Run(route)
+        Decision::Run(route, fallbacks)
     } else if constraints.has_fallback {
         Decision::Absent(route.pattern)
     } else {
@@ -125,24 +137,26 @@ fn decide<A, O: Offered>(
     }
 }
 
-/// Returns the first of these routes, or if that has no handler, the fallback that comes next.
-fn first_or_fallback<A, O: Offered>(ranked: Vec<Route<A, O>>) -> Option<Route<A, O>> {
-    let mut ranked = ranked.into_iter();
-    let mut best = ranked.next()?;
-    if best.has_handler() {
-        return Some(best);
+/// Returns the route that a call tries or waits for first, and the fallbacks that it may move to.
+/// `first` is its best route, and `ranked` are the rest.
+fn with_fallbacks<A, O: Offered>(
+    mut first: Route<A, O>,
+    ranked: impl Iterator<Item = Route<A, O>>,
+    made_by: Option<&Pattern>,
+) -> (Route<A, O>, Vec<Route<A, O>>) {
+    let mut others = Vec::new();
+    // A call never skips an action, so it gets no further than the first one that can't stand in.
+    let fallbacks = ranked
+        .filter(|route| !route.is_absent())
+        .take_while(|route| made_by.is_none_or(|maker| !route.leads_to(maker)))
+        .map(Route::into_fallback)
+        .take_while(|route| !route.is_absent());
+    for fallback in fallbacks {
+        if first.has_handler() {
+            others.extend(Some(fallback).filter(Route::has_handler));
+        } else if fallback.has_handler() || first.is_absent() {
+            first = fallback;
+        }
     }
-    for fallback in ranked.filter(|route| !route.is_absent()).map(Route::into_fallback) {
-        if fallback.is_absent() {
-            // A call never skips an action.
-            break;
-        }
-        if fallback.has_handler() {
-            return Some(fallback);
-        }
-        if best.is_absent() {
-            best = fallback;
-        }
-    }
-    Some(best)
+    (first, others)
 }

@@ -43,6 +43,11 @@ impl<A, O: Offered> Route<A, O> {
         all.filter(|offer| !self.as_fallback || offer.stance() == Stance::Fallback)
     }
 
+    /// Whether it includes the local action with this pattern, or that action's replicas.
+    pub(super) fn leads_to(&self, action: &Pattern) -> bool {
+        self.pattern == *action || self.own.as_ref().is_some_and(|own| own.pattern == *action)
+    }
+
     pub(super) fn is_absent(&self) -> bool {
         self.vacancies().next().is_none()
     }

@@ -1,4 +1,4 @@
-//! Chooses among the providers of one pattern.
+//! Chooses among the providers of a call's pattern and its fallbacks.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -10,6 +10,10 @@ use crate::outliers::{self, Standing};
 /// What a caller knows about a provider that has a handler.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Prospect {
+    /// The place of its route among the call's, where 0 is the best.
+    pub(crate) rank: usize,
+    /// Whether another provider of that route is expected to get a worker soon.
+    pub(crate) can_wait: bool,
     pub(crate) is_local: bool,
     /// Whether it is another member in the caller's zone.
     pub(crate) is_near: bool,
@@ -44,8 +48,6 @@ pub(crate) enum Mark {
 pub(crate) struct Preferences {
     pub(crate) is_sharded: bool,
     pub(crate) prefers_zone: bool,
-    /// Whether the call can wait for a worker if nobody is selected.
-    pub(crate) can_wait: bool,
     /// The seed for the random choice.
     pub(crate) luck: u64,
 }
@@ -53,13 +55,30 @@ pub(crate) struct Preferences {
 /// A prospect, and its index.
 type Entry<'a> = (usize, &'a Prospect);
 
-/// Returns the index of the prospect that gets a call. Each step narrows down the previous one's.
+/// Returns the index of the prospect that gets a call. They must be sorted by rank.
 pub(crate) fn select(prospects: &[Prospect], preferences: Preferences) -> Option<usize> {
-    let Preferences { is_sharded, prefers_zone, can_wait, luck } = preferences;
+    let mut start = 0;
+    let mut drained = None;
+    for route in prospects.chunk_by(|one, other| one.rank == other.rank) {
+        let best = best_of_route(route, preferences).map(|index| start + index);
+        start += route.len();
+        match best {
+            // It is the last resort, after the fallbacks that are in service.
+            Some(index) if prospects[index].is_drained => drained = drained.or(best),
+            Some(index) if drained.is_none() || prospects[index].is_ready() => return best,
+            _ => {}
+        }
+    }
+    drained
+}
+
+/// The preferences among one route's providers, in order. Each narrows down what is left.
+fn best_of_route(prospects: &[Prospect], preferences: Preferences) -> Option<usize> {
+    let Preferences { is_sharded, prefers_zone, luck } = preferences;
     let mut left = Vec::from_iter(prospects.iter().enumerate());
     left.retain(|(_, it)| it.mark.is_none_or(Mark::allows_try));
     // The next worker is a better last resort than a provider that hangs or keeps failing.
-    left.retain(|(_, it)| !(can_wait && it.standing.awaits_probe()));
+    left.retain(|(_, it)| !(it.can_wait && it.standing.awaits_probe()));
     if let [(only, _)] = left[..] {
         return Some(only);
     }
@@ -69,7 +88,7 @@ pub(crate) fn select(prospects: &[Prospect], preferences: Preferences) -> Option
     // A slow provider will do, because a drained host is about to be stopped.
     spare(&mut left, |it| it.is_drained, Prospect::is_sound);
     if is_sharded {
-        spare(&mut left, |it| !it.backoff.is_zero() || it.standing.awaits_probe(), |_| true);
+        spare(&mut left, |it| !it.is_ready(), |_| true);
         return left.iter().min_by_key(|(_, it)| Reverse(it.weight)).map(|(index, _)| *index);
     }
     let shortest_backoff = left.iter().map(|(_, it)| it.backoff).min()?;
@@ -92,8 +111,13 @@ impl Mark {
 
 impl Prospect {
     /// Whether it is neither in backoff nor ejected.
-    pub(crate) fn is_sound(&self) -> bool {
+    fn is_sound(&self) -> bool {
         self.backoff.is_zero() && !self.standing.is_ejected()
+    }
+
+    /// Whether it is sound, or due for a probe.
+    fn is_ready(&self) -> bool {
+        self.backoff.is_zero() && !self.standing.awaits_probe()
     }
 }
 

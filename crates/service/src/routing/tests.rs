@@ -84,6 +84,7 @@ struct Call {
     exact: bool,
     as_fallback: bool,
     has_fallback: bool,
+    made_by: Option<Pattern>,
     passed: Vec<Pattern>,
 }
 
@@ -178,6 +179,7 @@ impl Row {
             as_fallback: call.as_fallback,
             has_fallback: call.has_fallback,
             is_for_observers: call.observers,
+            made_by: call.made_by.as_ref(),
             passed: &call.passed,
             passed_here: &[],
         }
@@ -208,14 +210,15 @@ impl Row {
     /// of the other texts below.
     fn describe(&self, decision: Decision<Action, Action>) -> String {
         match decision {
-            Decision::Run(route) => {
-                let picked =
-                    BTreeSet::from_iter((0..32).filter_map(|luck| self.pick(&route, luck)));
-                let verb = if route.as_fallback { "fall back to" } else { "run" };
-                if picked.is_empty() {
+            Decision::Run(..) => {
+                let picks = Vec::from_iter((0..32).filter_map(|luck| self.pick(&decision, luck)));
+                let Some((route, _)) = picks.first() else {
                     return "no provider is left".to_owned();
-                }
-                format!("{verb} {} at {}", route.pattern, Vec::from_iter(picked).join(" or "))
+                };
+                let names =
+                    Vec::from_iter(BTreeSet::from_iter(picks.iter().map(|(_, name)| &**name)));
+                let verb = if route.as_fallback { "fall back to" } else { "run" };
+                format!("{verb} {} at {}", route.pattern, names.join(" or "))
             }
             Decision::Vacant(route) => format!("wait for {}", route.pattern),
             Decision::Absent(pattern) => format!("{pattern} is absent"),
@@ -224,14 +227,24 @@ impl Row {
         }
     }
 
-    fn pick(&self, route: &Route<Action, Action>, luck: u64) -> Option<String> {
+    fn pick<'d>(
+        &self,
+        decision: &'d Decision<Action, Action>,
+        luck: u64,
+    ) -> Option<(&'d Route<Action, Action>, String)> {
         let is_routed = self.call.to.is_none() && !self.call.incoming;
-        let actions = route.offers().chain(route.own.iter().map(|own| &own.action));
-        let actions = Vec::from_iter(actions.filter(|it| !is_routed || !it.is(Trait::Vacant)));
-        let prospects = Vec::from_iter(actions.iter().map(|it| self.prospect(it)));
+        let mut places = Vec::new();
+        let mut prospects = Vec::new();
+        for (rank, route) in decision.routes().enumerate() {
+            let actions = route.offers().chain(route.own.iter().map(|own| &own.action));
+            for action in actions.filter(|it| !is_routed || !it.is(Trait::Vacant)) {
+                places.push((route, action.at.to_string()));
+                prospects.push(Prospect { rank, ..self.prospect(action) });
+            }
+        }
         let is_sharded = self.call.shard.is_some();
-        let preferences = Preferences { is_sharded, prefers_zone: true, can_wait: false, luck };
-        select(&prospects, preferences).map(|index| actions[index].at.to_string())
+        let preferences = Preferences { is_sharded, prefers_zone: true, luck };
+        select(&prospects, preferences).map(|index| places.swap_remove(index))
     }
 
     fn prospect(&self, action: &Action) -> Prospect {

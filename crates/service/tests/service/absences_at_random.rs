@@ -1,22 +1,23 @@
-//! Members with overlapping patterns start, stop, crash and are cut off in a seeded order, and so
-//! does their whole cluster. An oracle knows which patterns are recorded.
+//! Members with overlapping patterns start, stop, crash, refuse calls, are drained and are cut off
+//! in a seeded order, and their whole cluster restarts. An oracle knows which patterns are
+//! recorded, and a ledger knows how often each call has run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use fastrand::Rng;
 use grapevine_cluster::transport::MemoryNetwork;
-use grapevine_service::Service;
+use grapevine_service::{ActError, Drained, Failure, Service};
 use parking_lot::Mutex;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::absences::records;
 use crate::common::ms;
-use crate::fallbacks::fall_back;
-use crate::harness::{LONG, SetOnDrop, alert, by, echo, server, until, with_others};
+use crate::harness::{LONG, SetOnDrop, alert, by, server, until, with_others};
 
 /// Each of these patterns hides the next.
 const PATTERNS: [&str; 4] = ["a:1,b:1,c:1", "a:1,b:1", "a:1,b:*", "a:1"];
@@ -32,9 +33,33 @@ enum Kind {
     Fallback,
 }
 
+#[derive(Clone, Copy)]
+struct Action {
+    kind: Kind,
+    refuses: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Way {
+    Plain,
+    Idempotent,
+    Sharded,
+    To(usize),
+    ToAll,
+}
+
+/// What is known about each call, by its ID.
+#[derive(Default)]
+struct Ledger {
+    /// How each was made, and whether its error says that it hasn't run.
+    calls: Vec<(Way, bool)>,
+    /// The members that have run it.
+    runs: BTreeMap<usize, Vec<usize>>,
+}
+
 struct Member {
     service: Service,
-    actions: BTreeMap<usize, Kind>,
+    actions: BTreeMap<usize, Action>,
     is_cut_off: bool,
 }
 
@@ -43,6 +68,8 @@ struct World {
     disk: TempDir,
     members: [Option<Member>; MEMBERS],
     retired: BTreeSet<usize>,
+    drained: BTreeSet<usize>,
+    ledger: Arc<Mutex<Ledger>>,
 }
 
 /// What the calling thread may rely on.
@@ -54,7 +81,7 @@ struct Oracle {
 }
 
 impl World {
-    fn start(&mut self, index: usize, actions: &BTreeMap<usize, Kind>) {
+    fn start(&mut self, index: usize, actions: &BTreeMap<usize, Action>) {
         let mut transport = None;
         until("the address is free", || {
             transport = self.network.bind(address(index)).ok();
@@ -66,22 +93,33 @@ impl World {
         }
         let service = server().gossip(node.transport(transport.unwrap())).start().unwrap();
         self.members[index] = Some(Member { service, actions: BTreeMap::new(), is_cut_off: false });
-        for (pattern, kind) in actions {
-            self.offer(index, *pattern, *kind);
+        for (pattern, action) in actions {
+            self.offer(index, *pattern, *action);
         }
     }
 
-    fn offer(&mut self, index: usize, pattern: usize, kind: Kind) {
+    fn offer(&mut self, index: usize, pattern: usize, action: Action) {
         let member = self.members[index].as_mut().unwrap();
-        match kind {
-            Kind::Ordinary => echo(&member.service, PATTERNS[pattern], &pattern.to_string()),
-            Kind::Fallback => fall_back(&member.service, PATTERNS[pattern], &format!("{pattern}f")),
+        let ledger = self.ledger.clone();
+        let suffix = if action.kind == Kind::Fallback { "f" } else { "" };
+        let handler = move |message: Value| {
+            if action.refuses {
+                return Err(Failure::new("busy", "no").not_run());
+            }
+            if let Some(id) = message["id"].as_u64() {
+                ledger.lock().runs.entry(id as usize).or_default().push(index);
+            }
+            Ok(json!({ "by": format!("{pattern}{suffix}") }))
+        };
+        match action.kind {
+            Kind::Ordinary => member.service.add(PATTERNS[pattern], handler).unwrap(),
+            Kind::Fallback => member.service.add_fallback(PATTERNS[pattern], handler).unwrap(),
         }
-        member.actions.insert(pattern, kind);
+        member.actions.insert(pattern, action);
         self.retired.remove(&pattern);
     }
 
-    fn crash(&mut self, index: usize) -> Option<BTreeMap<usize, Kind>> {
+    fn crash(&mut self, index: usize) -> Option<BTreeMap<usize, Action>> {
         let Member { service, actions, .. } = self.members[index].take()?;
         service.node().stop();
         service.close();
@@ -93,7 +131,7 @@ impl World {
     }
 
     fn kinds(&self, pattern: usize) -> Vec<Kind> {
-        self.reachable().filter_map(|member| member.actions.get(&pattern).copied()).collect()
+        self.reachable().filter_map(|member| Some(member.actions.get(&pattern)?.kind)).collect()
     }
 
     /// Changes something, and returns what.
@@ -101,11 +139,12 @@ impl World {
         let index = rng.usize(..MEMBERS);
         let pattern = rng.usize(..PATTERNS.len());
         let kind = if rng.u8(..3) == 0 { Kind::Fallback } else { Kind::Ordinary };
+        let action = Action { kind, refuses: rng.u8(..4) == 0 };
         let Some(member) = &mut self.members[index] else {
-            self.start(index, &BTreeMap::from([(pattern, kind)]));
+            self.start(index, &BTreeMap::from([(pattern, action)]));
             return "start";
         };
-        match rng.usize(..14) {
+        match rng.usize(..16) {
             _ if member.is_cut_off => {
                 member.is_cut_off = false;
                 "heal"
@@ -148,8 +187,20 @@ impl World {
                 self.retired.insert(pattern);
                 "retire"
             }
+            10 | 11 if self.drained.remove(&index) => {
+                member.service.undrain_member(member.service.node().name()).unwrap();
+                "undrain"
+            }
+            10 => {
+                member
+                    .service
+                    .drain_member(member.service.node().name(), Drained::default())
+                    .unwrap();
+                self.drained.insert(index);
+                "drain"
+            }
             _ => {
-                self.offer(index, pattern, kind);
+                self.offer(index, pattern, action);
                 "offer"
             }
         }
@@ -187,7 +238,9 @@ impl World {
             service.wait_joined(LONG).unwrap();
             until("it knows the offers and the records", || {
                 let keys = records(service);
+                let is_drained = |it: &usize| keys.contains(&format!("#drain/m{it}"));
                 offers(service) == expected
+                    && BTreeSet::from_iter((0..MEMBERS).filter(is_drained)) == self.drained
                     && recorded.iter().all(|it| keys.iter().any(|key| key == PATTERNS[*it]))
                     && BTreeSet::from_iter(service.retired().iter().map(ToString::to_string))
                         == retired
@@ -196,18 +249,49 @@ impl World {
         recorded
     }
 
+    /// Returns the pattern that takes a call of the pattern `first`, whose providers must be of these
+    /// kinds.
+    fn taker(&self, first: usize, mut kinds: &[Kind]) -> Option<usize> {
+        let mut last_resort = None;
+        for pattern in (first..PATTERNS.len()).filter(|it| !self.kinds(*it).is_empty()) {
+            if !self.kinds(pattern).iter().any(|kind| kinds.contains(kind)) {
+                break;
+            }
+            for (index, member) in self.members.iter().enumerate() {
+                let action = member
+                    .iter()
+                    .filter(|it| !it.is_cut_off)
+                    .find_map(|it| it.actions.get(&pattern));
+                if action.is_none_or(|it| it.refuses || !kinds.contains(&it.kind)) {
+                    continue;
+                }
+                if !self.drained.contains(&index) {
+                    return Some(pattern);
+                }
+                last_resort.get_or_insert(pattern);
+            }
+            kinds = &[Kind::Fallback];
+        }
+        last_resort
+    }
+
     /// Describes a call that fails or skips an action, although nothing is changing.
     fn find_outage(&self) -> Option<String> {
         for (best, message) in MESSAGES.iter().enumerate() {
-            let Some(next) = (best..PATTERNS.len()).find(|it| !self.kinds(*it).is_empty()) else {
-                continue;
-            };
-            let must_work = next == best || self.kinds(next).contains(&Kind::Fallback);
+            let mut takers = vec![self.taker(best, &[Kind::Ordinary, Kind::Fallback])];
+            if self.kinds(best).is_empty() {
+                // A better pattern may have a record.
+                takers.push(self.taker(best, &[Kind::Fallback]));
+            }
             for member in self.reachable() {
-                match member.service.act::<Value>(*message) {
-                    Ok(result) if by(&result).starts_with(&next.to_string()) => {}
-                    Err(error) if !must_work && error.details().is_some() => {}
-                    other => return Some(format!("{message} gave {other:?} instead of {next}")),
+                let outcome = member.service.act::<Value>(*message);
+                let taker = outcome.as_ref().ok().map(|result| by(result)[..1].parse().unwrap());
+                let is_explained = |error: &ActError| {
+                    let is_offered = (best..PATTERNS.len()).any(|it| !self.kinds(it).is_empty());
+                    error.code() == "busy" || error.details().is_some() || !is_offered
+                };
+                if !takers.contains(&taker) || !outcome.as_ref().err().is_none_or(is_explained) {
+                    return Some(format!("{message} gave {outcome:?} instead of {takers:?}"));
                 }
             }
         }
@@ -219,11 +303,12 @@ impl World {
         let mut rng = Rng::with_seed(seed);
         let oracle = Mutex::new(Oracle::default());
         let is_over = AtomicBool::new(false);
+        let ledger = self.ledger.clone();
         let mut history = Vec::new();
         thread::scope(|scope| {
             let calling = scope.spawn(|| {
                 while !is_over.load(Ordering::SeqCst) {
-                    assert_eq!(oracle.lock().find_wrong_call(), None, "seed {seed}");
+                    assert_eq!(oracle.lock().find_wrong_call(&ledger), None, "seed {seed}");
                     thread::sleep(ms(2));
                 }
             });
@@ -235,30 +320,84 @@ impl World {
                 let recorded = self.settle(before);
                 let callers = self.reachable().map(|it| it.service.clone()).collect();
                 *oracle.lock() = Oracle { recorded, callers };
-                assert_eq!(oracle.lock().find_wrong_call(), None, "seed {seed}: {history:?}");
-                assert_eq!(self.find_outage(), None, "seed {seed}: {history:?}");
+                assert_eq!(
+                    oracle.lock().find_wrong_call(&ledger),
+                    None,
+                    "seed {seed}: {history:?}"
+                );
+                if self.drained.is_empty() {
+                    assert_eq!(self.find_outage(), None, "seed {seed}: {history:?}");
+                } else {
+                    // On busy cores, timeouts can make a drained provider the better one for a while.
+                    until(&format!("seed {seed}: {history:?}"), || self.find_outage().is_none());
+                }
             }
             drop(end);
             calling.join().unwrap();
         });
+        ledger.lock().check(seed);
     }
 }
 
 impl Oracle {
     /// Describes a call that runs an action which a recorded pattern hides, and isn't a fallback.
-    fn find_wrong_call(&self) -> Option<String> {
+    fn find_wrong_call(&self, ledger: &Mutex<Ledger>) -> Option<String> {
         for (best, message) in MESSAGES.iter().enumerate() {
-            let Some(least) = self.recorded.range(best..).next() else { continue };
+            let least = self.recorded.range(best..).next().unwrap_or(&usize::MAX);
             for caller in &self.callers {
-                if let Ok(result) = caller.call(*message).timeout(ms(100)).send::<Value>()
-                    && by(&result).parse::<usize>().is_ok_and(|ordinary| ordinary > *least)
-                {
-                    return Some(format!("{message} ran {} instead of {least}", by(&result)));
+                let (way, results) = call(caller, message, ledger);
+                let is_wrong =
+                    |it: &&Value| by(it).parse().is_ok_and(|ordinary: usize| ordinary > *least);
+                if let Some(result) = results.iter().find(is_wrong) {
+                    return Some(format!(
+                        "{message}, {way:?}, ran {} instead of {least}",
+                        by(result)
+                    ));
                 }
             }
         }
         None
     }
+}
+
+impl Ledger {
+    fn check(&self, seed: u64) {
+        for (id, members) in &self.runs {
+            let (way, is_not_run) = self.calls[*id];
+            let is_allowed = match way {
+                Way::Plain | Way::Sharded => members.len() == 1,
+                Way::Idempotent => true,
+                Way::To(member) => *members == [member],
+                Way::ToAll => BTreeSet::from_iter(members).len() == members.len(),
+            };
+            assert!(
+                is_allowed && !is_not_run,
+                "seed {seed}: {:?} ran on {members:?}",
+                self.calls[*id]
+            );
+        }
+        assert!(self.runs.keys().any(|id| self.calls[*id].0 == Way::ToAll), "seed {seed}");
+    }
+}
+
+/// Makes a call in one of the ways, and returns that and the results.
+fn call(caller: &Service, message: &str, ledger: &Mutex<Ledger>) -> (Way, Vec<Value>) {
+    let mut locked = ledger.lock();
+    let id = locked.calls.len();
+    let to = Way::To(id / 5 % MEMBERS);
+    let way = [Way::Plain, Way::Idempotent, Way::Sharded, to, Way::ToAll][id % 5];
+    locked.calls.push((way, false));
+    drop(locked);
+    let call = caller.call(format!("{message},id:{id}")).timeout(ms(100));
+    let outcome = match way {
+        Way::Plain => call.send().map(|result| vec![result]),
+        Way::Idempotent => call.idempotent().send().map(|result| vec![result]),
+        Way::Sharded => call.shard(id.to_string()).send().map(|result| vec![result]),
+        Way::To(member) => call.to(&*format!("m{member}")).send().map(|result| vec![result]),
+        Way::ToAll => call.act_all().map(|all| all.into_iter().flat_map(|it| it.result).collect()),
+    };
+    ledger.lock().calls[id].1 = outcome.as_ref().is_err_and(ActError::is_not_run);
+    (way, outcome.unwrap_or_default())
 }
 
 fn address(index: usize) -> SocketAddr {
@@ -275,8 +414,11 @@ fn only_a_fallback_stands_in_for_a_recorded_pattern_and_it_always_does() {
             disk: tempfile::tempdir().unwrap(),
             members: Default::default(),
             retired: BTreeSet::new(),
+            drained: BTreeSet::new(),
+            ledger: Arc::default(),
         };
-        world.start(SEED, &BTreeMap::from([(PATTERNS.len() - 1, Kind::Ordinary)]));
+        let general = Action { kind: Kind::Ordinary, refuses: false };
+        world.start(SEED, &BTreeMap::from([(PATTERNS.len() - 1, general)]));
         world.run(seed, 40);
     }
 }

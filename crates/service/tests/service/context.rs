@@ -177,7 +177,7 @@ fn tell_all_reaches_every_provider_of_an_action() {
             Ok(())
         };
         // Half of the patterns are more specific.
-        service.add(["cache:clear", "cache:clear,key:a*"][n % 2], handler).unwrap();
+        service.add_fallback(["cache:clear", "cache:clear,key:a*"][n % 2], handler).unwrap();
     }
     finds_offers(&caller, "cache:clear", 2);
     finds_offers(&caller, "cache:clear,key:a*", 2);

@@ -42,6 +42,7 @@ mod limits;
 mod measuring;
 mod misdelivery;
 mod moving;
+mod moving_to_fallbacks;
 mod nested_failures;
 mod numbers;
 mod outliers;

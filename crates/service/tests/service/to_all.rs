@@ -34,7 +34,8 @@ fn answer_next(inbox: &Inbox) -> Value {
 #[test]
 fn each_worker_gets_a_message_once_whatever_patterns_it_serves() {
     let _others = with_others();
-    let (caller, provider) = caller_and_provider(server());
+    let provider = first(server().fallback("a:1").fallback("b:1"));
+    let caller = join(&provider, patient().fallback("a:1"));
     let workers = [
         worker(&provider, 8, &["a:1"]),
         worker(&provider, 8, &["a:1", "a:1,b:1"]),
@@ -238,7 +239,7 @@ fn a_fallback_gets_a_call_to_all_but_a_service_outside_the_cluster_does_not() {
 #[test]
 fn a_provider_without_the_record_goes_by_the_request_which_has_to_ask() {
     let _others = with_others();
-    let provider = first(patient());
+    let provider = first(server());
     echo(&provider, PURGE, "general");
     let answer = |id: &str, more: Value| {
         let mut line = request(id, &json!({"cmd": "purge", "dry": true}));

@@ -135,3 +135,28 @@ fn drain_names_a_pattern_that_only_its_member_offers_as_a_fallback() {
     second.run(&["drain", "first", "--ttl", "0s"]).misused();
     assert!(second.run(&["drain", "first"]).done().ends_with("can take:\n  cmd:both\n"));
 }
+
+#[test]
+fn route_and_drain_say_that_a_fallback_takes_the_calls_of_a_drained_canary() {
+    let stable = serving(&[], &["--name", "stable", "--fallback", GENERAL]);
+    let canary = serving(&[], &["--name", "canary", "--seed", &stable.peer]);
+    let mut workers = [stable.connect(), canary.connect()];
+    serve(&mut workers[0], GENERAL);
+    for pattern in [PDF, "cmd:report"] {
+        serve(&mut workers[1], pattern);
+    }
+    let caller = calling(&stable, &[GENERAL, PDF, "cmd:report"]);
+    until("the canary is known", || route(&caller, &[PDF])["chosen"]["pattern"] == PDF);
+    let drained: Value = caller.run(&["drain", "canary", "--json"]).done().parse().unwrap();
+    assert_eq!(drained["sole_patterns"], json!(["cmd:report"]));
+    let expected = "\
+The call goes to the fallback cmd:render.
+  Providers: stable (fallback)
+  Without them, it would go to cmd:render,format:pdf.
+
+It doesn't go to cmd:render,format:pdf.
+  Providers: canary (drained)
+  Reason: it is a better match but is out of service, so the fallback stands in
+";
+    assert_eq!(caller.run(&["route", PDF]).done(), expected);
+}
