@@ -32,6 +32,12 @@ pub(crate) trait Compared {
     /// Returns a key's value as text, or `None` if it is missing or null.
     fn compared(&self, key: &str) -> Option<Cow<'_, str>>;
 
+    /// Returns every key that has a value, once each, or `None` if there are more than `limit` or
+    /// they can't be listed. This saves a search from asking for the keys of thousands of patterns.
+    fn keys_up_to(&self, _limit: usize) -> Option<Vec<Cow<'_, str>>> {
+        None
+    }
+
     /// Returns the keys that came from the caller's pattern, if the message also contains data.
     fn pattern_keys(&self) -> Option<&[String]> {
         None
@@ -46,6 +52,10 @@ impl Compared for Map<String, Value> {
     fn compared(&self, key: &str) -> Option<Cow<'_, str>> {
         self.get(key).and_then(as_text)
     }
+
+    fn keys_up_to(&self, limit: usize) -> Option<Vec<Cow<'_, str>>> {
+        (self.len() <= limit).then(|| self.keys().map(Cow::from).collect())
+    }
 }
 
 /// Returns whether `text` matches a pattern value.
@@ -55,7 +65,7 @@ pub(crate) fn value_matches(pattern: &str, text: &str) -> bool {
 
 /// Returns whether a pattern value is a glob.
 pub(crate) fn is_glob(pattern: &str) -> bool {
-    pattern.contains(['*', '?'])
+    pattern.bytes().any(|byte| matches!(byte, b'*' | b'?'))
 }
 
 /// Returns whether a text matches a glob: `*` is any text, `?` one UTF-16 unit, `**` a star, and
@@ -81,18 +91,42 @@ pub(crate) fn overlap(one: &str, other: &str) -> bool {
     match (is_glob(one), is_glob(other)) {
         (_, false) => value_matches(one, other),
         (false, true) => glob_matches(other, one),
-        (true, true) => {
-            let [one, other] = [one, other].map(|glob| Vec::from_iter(tokens(glob)));
-            begin_alike(one.iter().zip(&other))
-                && begin_alike(one.iter().rev().zip(other.iter().rev()))
-        }
+        (true, true) => agree(fixed_start(one), fixed_start(other)) && end_alike(one, other),
     }
 }
 
-/// Whether two globs can match the same text up to the first star of either.
-fn begin_alike<'t>(pairs: impl Iterator<Item = (&'t Token, &'t Token)>) -> bool {
-    let mut fixed = pairs.take_while(|(a, b)| **a != Token::AnyText && **b != Token::AnyText);
-    fixed.all(|(a, b)| stands_for(*a, *b) || stands_for(*b, *a))
+/// Returns a glob's tokens before its first star.
+pub(super) fn fixed_start(glob: &str) -> impl Iterator<Item = Token> {
+    tokens(glob).take_while(|token| *token != Token::AnyText)
+}
+
+/// Returns a glob's tokens after its last star, and their number.
+pub(super) fn fixed_end(glob: &str) -> (impl Iterator<Item = Token>, usize) {
+    // Escapes can only be recognized from the left.
+    let mut rest = tokens(glob);
+    let mut end = rest.clone();
+    let mut length = 0;
+    while let Some(token) = rest.next() {
+        length += 1;
+        if token == Token::AnyText {
+            end = rest.clone();
+            length = 0;
+        }
+    }
+    (end, length)
+}
+
+/// Whether two globs can match the same text after the last star of either.
+fn end_alike(one: &str, other: &str) -> bool {
+    let (one, one_length) = fixed_end(one);
+    let (other, other_length) = fixed_end(other);
+    let common = one_length.min(other_length);
+    common == 0 || agree(one.skip(one_length - common), other.skip(other_length - common))
+}
+
+/// Whether two fixed parts can match the same text, as far as the shorter one goes.
+fn agree(one: impl Iterator<Item = Token>, other: impl Iterator<Item = Token>) -> bool {
+    one.zip(other).all(|(a, b)| stands_for(a, b) || stands_for(b, a))
 }
 
 /// Returns how specific a glob is: first by its literal UTF-16 units, then by its number of `?`.
@@ -103,7 +137,7 @@ pub(crate) fn specificity(glob: &str) -> (usize, usize) {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Token {
+pub(super) enum Token {
     Unit(u16),
     AnyUnit,
     AnyText,

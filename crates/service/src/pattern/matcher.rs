@@ -19,16 +19,22 @@
 //! - The most specific glob for a key comes first. `patrun` tries globs in the order of insertion,
 //!   which differs between nodes.
 
+mod branches;
+
 use std::borrow::Cow;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 
 use crate::pattern::compare::{Compared, glob_matches, is_glob, specificity};
-use crate::pattern::{Pattern, key_order};
+use crate::pattern::index::{Index, Lead, Outline};
+use crate::pattern::{Pattern, key_order, work};
+
+use branches::Branches;
 
 /// A map from patterns to items, searched by message.
 ///
-/// A search visits each branch of the trie at most once.
+/// A search visits each branch of the trie at most once. Where a node has many branches, it only
+/// tries the keys that the message has, and the globs whose fixed start and end fit.
 ///
 /// The worst case is thousands of patterns with 63 matching globs and a last pair that does not
 /// match. The length of the message only affects the lookups of its keys.
@@ -38,17 +44,18 @@ pub(crate) struct Matcher<T> {
 }
 
 /// A node of the trie: the pattern that consists of the pairs on the path, and the branches to
-/// longer patterns, sorted by key.
+/// longer patterns, by key.
 struct Node<T> {
     entry: Option<(Pattern, T)>,
-    choices: Vec<Choice<T>>,
+    choices: Branches<Choice<T>>,
 }
 
+/// The branches for the values of one key.
 struct Choice<T> {
-    key: Box<str>,
     exact: BTreeMap<Box<str>, Node<T>>,
-    /// Most specific first, with ties sorted by text.
-    globs: Vec<(Box<str>, Node<T>)>,
+    globs: Branches<Node<T>>,
+    /// The globs if there are many, and otherwise empty.
+    index: Index<Box<str>>,
 }
 
 impl<T> Matcher<T> {
@@ -65,7 +72,7 @@ impl<T> Matcher<T> {
     pub(crate) fn insert(&mut self, pattern: Pattern, item: T) -> Option<T> {
         let mut node = &mut self.root;
         for (key, value) in pattern.pairs() {
-            node = node.choice_or_new(key).next_or_new(value);
+            node = node.choices.get_or_insert(key, key_order, Choice::new).next_or_new(value);
         }
         if node.entry.is_none() {
             self.len += 1;
@@ -82,8 +89,7 @@ impl<T> Matcher<T> {
     pub(crate) fn get_mut(&mut self, pattern: &Pattern) -> Option<&mut T> {
         let mut node = &mut self.root;
         for (key, value) in pattern.pairs() {
-            let place = node.place(key).ok()?;
-            node = node.choices.get_mut(place)?.next_mut(value)?;
+            node = node.choices.get_mut(key)?.next_mut(value)?;
         }
         node.entry.as_mut().map(|(_, item)| item)
     }
@@ -102,8 +108,8 @@ impl<T> Matcher<T> {
         let mut stack = vec![&self.root];
         std::iter::from_fn(move || {
             while let Some(node) = stack.pop() {
-                for choice in node.choices.iter().rev() {
-                    stack.extend(choice.globs.iter().rev().map(|(_, next)| next));
+                for choice in node.choices.sorted(key_order).into_iter().rev() {
+                    stack.extend(choice.globs.sorted(value_order).into_iter().rev());
                     stack.extend(choice.exact.values().rev());
                 }
                 if let Some((pattern, item)) = &node.entry {
@@ -154,7 +160,7 @@ impl Difference<'_> {
     pub(crate) fn order(&self) -> Ordering {
         match self {
             Difference::Keys(one, other) => key_order(one, other),
-            Difference::Values { one, other, .. } => rank(one).cmp(&rank(other)),
+            Difference::Values { one, other, .. } => value_order(one, other),
             Difference::Lengths(one, other) => other.cmp(one),
         }
     }
@@ -181,6 +187,10 @@ impl<'m, M: Compared> Scope<'m, M> {
     }
 }
 
+fn value_order(one: &str, other: &str) -> Ordering {
+    rank(one).cmp(&rank(other))
+}
+
 /// Sorts an exact value first, and then the globs from the most specific one, with ties by text.
 fn rank(value: &str) -> impl Ord {
     (is_glob(value), Reverse(specificity(value)), value)
@@ -188,34 +198,26 @@ fn rank(value: &str) -> impl Ord {
 
 impl<T> Node<T> {
     fn new() -> Node<T> {
-        Node { entry: None, choices: Vec::new() }
+        Node { entry: None, choices: Branches::new() }
     }
 
     /// The recursion is as deep as the longest pattern: 64 pairs.
     fn search<'t>(&'t self, message: &impl Compared, found: &mut Vec<&'t (Pattern, T)>) {
-        for choice in &self.choices {
-            let Some(text) = message.compared(&choice.key) else { continue };
-            for next in choice.branches(text) {
-                next.search(message, found);
+        match &self.choices {
+            Branches::Few(choices) => {
+                for (key, choice) in choices {
+                    if let Some(text) = value_of(message, key) {
+                        choice.search(&text, message, found);
+                    }
+                }
+            }
+            Branches::Many(choices) => {
+                for (_, text, choice) in present_choices(choices, message) {
+                    choice.search(&text, message, found);
+                }
             }
         }
         found.extend(&self.entry);
-    }
-
-    fn place(&self, key: &str) -> Result<usize, usize> {
-        self.choices.binary_search_by(|choice| key_order(&choice.key, key))
-    }
-
-    fn choice_or_new(&mut self, key: &str) -> &mut Choice<T> {
-        let place = match self.place(key) {
-            Ok(place) => place,
-            Err(place) => {
-                let choice = Choice { key: key.into(), exact: BTreeMap::new(), globs: Vec::new() };
-                self.choices.insert(place, choice);
-                place
-            }
-        };
-        &mut self.choices[place]
     }
 
     fn remove<'p>(
@@ -223,15 +225,14 @@ impl<T> Node<T> {
         pairs: &mut impl Iterator<Item = (&'p str, &'p str)>,
     ) -> Option<(Pattern, T)> {
         let Some((key, value)) = pairs.next() else { return self.entry.take() };
-        let place = self.place(key).ok()?;
-        let choice = self.choices.get_mut(place)?;
+        let choice = self.choices.get_mut(key)?;
         let next = choice.next_mut(value)?;
         let removed = next.remove(pairs)?;
         if next.is_empty() {
             choice.forget(value);
         }
         if choice.exact.is_empty() && choice.globs.is_empty() {
-            self.choices.remove(place);
+            self.choices.remove(key, key_order);
         }
         Some(removed)
     }
@@ -242,41 +243,104 @@ impl<T> Node<T> {
 }
 
 impl<T> Choice<T> {
-    /// Returns the matching branches in the order of preference.
-    fn branches(&self, text: Cow<'_, str>) -> impl Iterator<Item = &Node<T>> {
-        let exact = self.exact.get(&*text);
-        let globs = self.globs.iter().filter(move |(glob, _)| glob_matches(glob, &text));
-        exact.into_iter().chain(globs.map(|(_, next)| next))
+    fn new() -> Choice<T> {
+        Choice { exact: BTreeMap::new(), globs: Branches::new(), index: Index::new() }
+    }
+
+    /// Searches the branches that match a text, in the order of preference.
+    fn search<'t>(
+        &'t self,
+        text: &str,
+        message: &impl Compared,
+        found: &mut Vec<&'t (Pattern, T)>,
+    ) {
+        if let Some(next) = self.exact.get(text) {
+            next.search(message, found);
+        }
+        match &self.globs {
+            Branches::Few(globs) => {
+                for (glob, next) in globs {
+                    work::count();
+                    if glob_matches(glob, text) {
+                        next.search(message, found);
+                    }
+                }
+            }
+            Branches::Many(globs) => {
+                for next in self.indexed_matches(text).into_iter().filter_map(|it| globs.get(it)) {
+                    next.search(message, found);
+                }
+            }
+        }
+    }
+
+    /// Returns the globs in the index that match a text, the most specific first.
+    #[cold]
+    fn indexed_matches(&self, text: &str) -> Vec<&str> {
+        let candidates = self.index.search(Outline::of_text(text, Lead::Start)).flatten();
+        let mut globs = Vec::from_iter(candidates.map(|glob| &**glob));
+        globs.retain(|glob| glob_matches(glob, text));
+        globs.sort_by_cached_key(|glob| rank(glob));
+        globs
     }
 
     fn next_mut(&mut self, value: &str) -> Option<&mut Node<T>> {
-        if is_glob(value) {
-            self.globs.iter_mut().find(|(glob, _)| **glob == *value).map(|(_, next)| next)
-        } else {
-            self.exact.get_mut(value)
-        }
+        if is_glob(value) { self.globs.get_mut(value) } else { self.exact.get_mut(value) }
     }
 
     fn next_or_new(&mut self, value: &str) -> &mut Node<T> {
         if !is_glob(value) {
             return self.exact.entry(value.into()).or_insert_with(Node::new);
         }
-        let place = match self.globs.iter().position(|(glob, _)| **glob == *value) {
-            Some(place) => place,
-            None => {
-                let place = self.globs.partition_point(|(glob, _)| rank(glob) < rank(value));
-                self.globs.insert(place, (value.into(), Node::new()));
-                place
+        self.globs.make_room();
+        if let Branches::Many(globs) = &self.globs {
+            if self.index.is_empty() {
+                for glob in globs.keys() {
+                    self.index.insert(Outline::of_value(glob, Lead::Start), glob.clone());
+                }
             }
-        };
-        let (_, next) = &mut self.globs[place];
-        next
+            self.index.insert(Outline::of_value(value, Lead::Start), value.into());
+        }
+        self.globs.get_or_insert(value, value_order, Node::new)
     }
 
     fn forget(&mut self, value: &str) {
-        self.exact.remove(value);
-        self.globs.retain(|(glob, _)| **glob != *value);
+        if !is_glob(value) {
+            self.exact.remove(value);
+            return;
+        }
+        self.globs.remove(value, value_order);
+        match self.globs {
+            Branches::Few(_) => self.index = Index::new(),
+            Branches::Many(_) => {
+                self.index.remove(Outline::of_value(value, Lead::Start), value.into());
+            }
+        }
     }
+}
+
+/// Returns the choices whose key a message has, with that key and its value, sorted by key.
+#[cold]
+fn present_choices<'t, 'm, T>(
+    choices: &'t BTreeMap<Box<str>, Choice<T>>,
+    message: &'m impl Compared,
+) -> Vec<(&'t str, Cow<'m, str>, &'t Choice<T>)> {
+    let with_value =
+        |(key, choice): (&'t Box<str>, _)| Some((&**key, value_of(message, key)?, choice));
+    let mut present = match message.keys_up_to(choices.len()) {
+        Some(keys) => {
+            let named = keys.iter().filter_map(|key| choices.get_key_value(&**key));
+            Vec::from_iter(named.filter_map(with_value))
+        }
+        None => Vec::from_iter(choices.iter().filter_map(with_value)),
+    };
+    present.sort_by(|(one, ..), (other, ..)| key_order(one, other));
+    present
+}
+
+fn value_of<'m>(message: &'m impl Compared, key: &str) -> Option<Cow<'m, str>> {
+    work::count();
+    message.compared(key)
 }
 
 #[cfg(test)]

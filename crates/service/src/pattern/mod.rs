@@ -1,9 +1,11 @@
 //! The patterns that route messages to actions.
 
 pub(crate) mod compare;
+pub(crate) mod index;
 pub(crate) mod matcher;
 pub(crate) mod text;
 mod words;
+pub(crate) mod work;
 
 use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
@@ -153,6 +155,10 @@ impl Pattern {
 impl Compared for Pattern {
     fn compared(&self, key: &str) -> Option<Cow<'_, str>> {
         self.pairs().find(|(own, _)| *own == key).map(|(_, value)| value.into())
+    }
+
+    fn keys_up_to(&self, limit: usize) -> Option<Vec<Cow<'_, str>>> {
+        (self.0.len() <= limit).then(|| self.pairs().map(|(key, _)| key.into()).collect())
     }
 }
 

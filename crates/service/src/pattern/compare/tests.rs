@@ -163,7 +163,35 @@ fn stands_for_by_definition(glob: &[u16], text: &[u16]) -> bool {
     }
 }
 
+#[test]
+fn globs_are_compared_without_allocating() {
+    let allocations = allocation_counter::measure(|| assert!(overlap("a?c*-x", "abc*?*y-x")));
+    assert_eq!(allocations.count_total, 0);
+}
+
+/// Whether two globs can match the same text up to the first star of either.
+fn begin_alike(one: &[Token], other: &[Token]) -> bool {
+    match (one, other) {
+        ([] | [Token::AnyText, ..], _) | (_, [] | [Token::AnyText, ..]) => true,
+        ([Token::Unit(a), ..], [Token::Unit(b), ..]) if a != b => false,
+        ([_, one @ ..], [_, other @ ..]) => begin_alike(one, other),
+    }
+}
+
 proptest! {
+    #[test]
+    fn globs_overlap_if_they_begin_and_end_alike(one in glob(), other in glob()) {
+        if is_glob(&one) && is_glob(&other) {
+            let mut lists = [&one, &other].map(|glob| Vec::from_iter(tokens(glob)));
+            let starts_agree = begin_alike(&lists[0], &lists[1]);
+            for list in &mut lists {
+                list.reverse();
+            }
+            let ends_agree = begin_alike(&lists[0], &lists[1]);
+            prop_assert_eq!(overlap(&one, &other), starts_agree && ends_agree);
+        }
+    }
+
     #[test]
     fn globs_match_by_their_definition(glob in glob(), text in text()) {
         let units = |text: &str| text.encode_utf16().collect::<Vec<_>>();

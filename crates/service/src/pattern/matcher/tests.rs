@@ -223,14 +223,49 @@ fn finds_the_same_patterns_as_the_real_patrun() {
     assert!(compared > 3_500, "{compared}");
 }
 
+#[test]
+fn work_does_not_grow_with_unrelated_patterns() {
+    work::assert_scales(|patterns| {
+        let mut matcher = Matcher::new();
+        for pattern in patterns {
+            matcher.insert(pattern.clone(), ());
+        }
+        for pattern in patterns {
+            // A pin is looked up like a message, and these globs match their own text.
+            assert_eq!(matcher.matching(pattern).len(), 1, "{pattern}");
+            assert!(matcher.get_mut(pattern).is_some());
+        }
+        for pattern in patterns {
+            assert!(matcher.remove(pattern).is_some());
+        }
+        assert!(matcher.root.is_empty());
+    });
+}
+
+#[test]
+fn long_text_finds_the_star_among_many_globs() {
+    let mut matcher = Matcher::new();
+    for glob in (0..20).map(|number| format!("x:a{number}*")).chain(["x:*".to_owned()]) {
+        matcher.insert(glob.parse().unwrap(), glob);
+    }
+    assert_eq!(found(&matcher, &format!("x:a19{}", "a".repeat(2_000))), Some("x:*"));
+    assert_eq!(found(&matcher, "x:[1]"), Some("x:*"));
+}
+
 fn pattern() -> impl Strategy<Value = Pattern> {
-    let value = "[12]|[12]|\\*|1\\*|\\?|12";
-    prop::collection::btree_map("[a-e]", value, 0..4).prop_map(|pairs| {
+    pattern_of("[a-e]", "[12]|[12]|\\*|1\\*|\\?|12")
+}
+
+fn pattern_of(key: &'static str, value: &'static str) -> impl Strategy<Value = Pattern> {
+    prop::collection::btree_map(key, value, 0..4).prop_map(|pairs| {
         let pairs: Value =
             pairs.into_iter().map(|(key, value)| (key, Value::from(value))).collect();
         pairs.into_pattern().unwrap()
     })
 }
+
+/// Many keys, but mostly the same one. The last two have different orders in UTF-8 and UTF-16.
+const CROWDED_KEY: &str = "a|a|[a-n]|[\u{ff5e}\u{1f600}]";
 
 fn asked() -> impl Strategy<Value = Map<String, Value>> {
     let text = "[12]|[12]|12".prop_map(Value::from);
@@ -241,6 +276,47 @@ fn asked() -> impl Strategy<Value = Map<String, Value>> {
         1 => Just(Value::from(vec![1])),
     ];
     prop::collection::btree_map("[a-e]", value, 0..6).prop_map(|pairs| pairs.into_iter().collect())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn every_match_is_found_among_many_branches(
+        pool in prop::collection::vec(pattern_of(CROWDED_KEY, "[12*?]{0,4}"), 100),
+        toggled in prop::collection::vec(0..100_usize, 0..250),
+        asked in prop::collection::vec(
+            prop::collection::btree_map(CROWDED_KEY, "[12]{0,3}|[12*?]{0,3}", 0..12),
+            1..6,
+        ),
+    ) {
+        let mut matcher = Matcher::new();
+        let mut kept = BTreeSet::new();
+        for pattern in toggled.into_iter().map(|place| &pool[place]) {
+            if kept.remove(pattern) {
+                prop_assert!(matcher.remove(pattern).is_some());
+            } else {
+                kept.insert(pattern);
+                prop_assert!(matcher.insert(pattern.clone(), ()).is_none());
+            }
+        }
+        let mut kept = Vec::from_iter(kept);
+        kept.sort_by(|a, b| match difference(a, b) {
+            Difference::Lengths(one, other) => one.cmp(&other),
+            Difference::Values { one, other, .. } if !is_glob(one) && !is_glob(other) => {
+                one.cmp(other)
+            }
+            difference => difference.order(),
+        });
+        prop_assert!(matcher.iter().map(|(pattern, ())| pattern).eq(kept.iter().copied()));
+        kept.sort_by(|a, b| precedence(a, b));
+        for pairs in asked {
+            let message = Map::from_iter(pairs.into_iter().map(|(key, text)| (key, text.into())));
+            let expected = kept.iter().copied().filter(|it| it.matches(&message));
+            let found = matcher.matching(&message).into_iter().map(|(pattern, ())| pattern);
+            prop_assert_eq!(Vec::from_iter(found), Vec::from_iter(expected));
+        }
+    }
 }
 
 proptest! {
