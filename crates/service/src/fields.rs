@@ -182,6 +182,11 @@ impl Compared for Fields<'_> {
     fn compared(&self, key: &str) -> Option<Cow<'_, str>> {
         compared(self.value(key)?)
     }
+
+    fn keys_up_to(&self, limit: usize) -> Option<Vec<Cow<'_, str>>> {
+        let keys = || BTreeSet::from_iter(self.iter().map(Field::name));
+        (self.len() <= limit).then(|| keys().into_iter().collect())
+    }
 }
 
 /// Like [`as_text`], for a value that is still JSON.

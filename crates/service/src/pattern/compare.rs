@@ -32,7 +32,7 @@ pub(crate) trait Compared {
     /// Returns a key's value as text, or `None` if it is missing or null.
     fn compared(&self, key: &str) -> Option<Cow<'_, str>>;
 
-    /// Returns every key that has a value, once each, or `None` if there are more than `limit` or
+    /// Returns every key, once each, or `None` if there are more than `limit` or
     /// they can't be listed. This saves a search from asking for the keys of thousands of patterns.
     fn keys_up_to(&self, _limit: usize) -> Option<Vec<Cow<'_, str>>> {
         None

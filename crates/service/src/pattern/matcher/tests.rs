@@ -4,6 +4,7 @@ use proptest::prelude::*;
 use serde_json::{Map, Value};
 
 use super::*;
+use crate::fields::Fields;
 use crate::pattern::IntoPattern;
 use crate::pattern::text;
 
@@ -239,6 +240,20 @@ fn work_does_not_grow_with_unrelated_patterns() {
             assert!(matcher.remove(pattern).is_some());
         }
         assert!(matcher.root.is_empty());
+    });
+}
+
+#[test]
+fn work_for_a_call_does_not_grow_with_unrelated_patterns() {
+    work::assert_scales(|patterns| {
+        let mut matcher = Matcher::new();
+        for pattern in patterns {
+            matcher.insert(pattern.clone(), ());
+        }
+        for pattern in patterns {
+            let text = Value::from_iter(pattern.pairs()).to_string();
+            assert_eq!(matcher.matching(&Fields::read(&text).unwrap()).len(), 1, "{pattern}");
+        }
     });
 }
 
