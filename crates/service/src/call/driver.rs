@@ -52,7 +52,7 @@ enum State {
         /// How many providers had a handler then.
         serving: usize,
     },
-    Sending(Try),
+    Sending(Box<Try>),
     Done(Outcome),
 }
 
@@ -107,7 +107,7 @@ impl Driver {
             .provider()
             .and_then(|it| self.request.send_ahead(it, first.routing(&self.request)));
         let reply = first.sent.as_ref().map(|sent| sent.pending.reply.clone());
-        self.state = State::Sending(first);
+        self.state = State::Sending(Box::new(first));
         reply
     }
 
@@ -117,7 +117,7 @@ impl Driver {
                 State::Joining => self.join(),
                 State::Routing(after) => self.route(after),
                 State::AwaitingWorker { version, serving } => self.await_worker(version, serving),
-                State::Sending(next) => self.send(next),
+                State::Sending(next) => self.send(*next),
                 State::Done(outcome) => {
                     report::measure(&self.request, self.routed_by.as_ref(), &outcome);
                     return outcome;
@@ -153,7 +153,7 @@ impl Driver {
                 let to = next.provider().map(|it| &**it);
                 report::fail_over(&self.request, from.as_deref(), to, reason);
             }
-            return State::Sending(next);
+            return State::Sending(Box::new(next));
         }
         if self.is_for_callers_fallback() {
             // "Not found" tells the caller's own router to go on.

@@ -325,14 +325,13 @@ fn present_choices<'t, 'm, T>(
     choices: &'t BTreeMap<Box<str>, Choice<T>>,
     message: &'m impl Compared,
 ) -> Vec<(&'t str, Cow<'m, str>, &'t Choice<T>)> {
-    let with_value =
-        |(key, choice): (&'t Box<str>, _)| Some((&**key, value_of(message, key)?, choice));
+    let with_value = |key: &'t str, choice| Some((key, value_of(message, key)?, choice));
     let mut present = match message.keys_up_to(choices.len()) {
         Some(keys) => {
             let named = keys.iter().filter_map(|key| choices.get_key_value(&**key));
-            Vec::from_iter(named.filter_map(with_value))
+            Vec::from_iter(named.filter_map(|(key, choice)| with_value(key, choice)))
         }
-        None => Vec::from_iter(choices.iter().filter_map(with_value)),
+        None => Vec::from_iter(choices.iter().filter_map(|(key, choice)| with_value(key, choice))),
     };
     present.sort_by(|(one, ..), (other, ..)| key_order(one, other));
     present

@@ -94,7 +94,7 @@ impl Action {
     }
 
     fn is_here(&self) -> bool {
-        self.at == Name::from(HERE)
+        self.at == HERE
     }
 }
 
@@ -118,7 +118,7 @@ impl Offered for Action {
 
 /// All members have the same address, and differ by their names.
 fn peer_of(name: &Name) -> Option<PeerAddr> {
-    (*name != Name::from(OUTSIDE)).then(|| SocketAddr::from(([127, 0, 0, 1], 1)).into())
+    (*name != OUTSIDE).then(|| SocketAddr::from(([127, 0, 0, 1], 1)).into())
 }
 
 impl Row {
@@ -165,7 +165,7 @@ impl Row {
     fn constraints(&self) -> Constraints<'_> {
         let call = &self.call;
         let destination = match &call.to {
-            Some(name) if *name == Name::from(HERE) => Destination::Here,
+            Some(name) if *name == HERE => Destination::Here,
             Some(name) => Destination::Provider { peer: peer_of(name), name: Some(name) },
             None if call.incoming => Destination::Incoming { chosen: call.chosen.as_ref() },
             None if call.all => Destination::Here,
