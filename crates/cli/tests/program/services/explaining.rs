@@ -145,8 +145,8 @@ fn route_and_drain_say_that_a_fallback_takes_the_calls_of_a_drained_canary() {
     for pattern in [PDF, "cmd:report"] {
         serve(&mut workers[1], pattern);
     }
-    let caller = calling(&stable, &[GENERAL, PDF, "cmd:report"]);
-    until("the canary is known", || route(&caller, &[PDF])["chosen"]["pattern"] == PDF);
+    let caller = calling(&stable, &[GENERAL]);
+    knows(&caller, &canary.peer, &[PDF, "cmd:report"]);
     let drained: Value = caller.run(&["drain", "canary", "--json"]).done().parse().unwrap();
     assert_eq!(drained["sole_patterns"], json!(["cmd:report"]));
     let expected = "\
