@@ -185,7 +185,7 @@ class Router {
       const { remote } = search.best
       if (remote) this.#internals.rename(message, remote.name)
     }
-    const madeBy = this.#internals.parentPattern(message.meta)
+    const madeBy = this.#internals.parentPatterns(message.meta)
     const target = await this.#forwardToBest(message, route, find, prepare, madeBy)
     if (target.remote) return
     if (!local && this.#member.problem) throw this.#member.problem
@@ -274,7 +274,7 @@ class Router {
    * @param {Route | undefined} route
    * @param {(among: Among) => Target} find
    * @param {(search: Search) => Promise<void>} prepare
-   * @param {string} [madeBy] The pattern of an action that must not be the fallback.
+   * @param {string[]} [madeBy] The patterns of the actions that must not be the fallback.
    */
   async #forwardToBest(message, route, find, prepare, madeBy) {
     const search = new Search(this.#routes, this.#directory, message.msg, find, madeBy)

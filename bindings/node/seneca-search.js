@@ -20,6 +20,7 @@
  * @property {boolean} [isBlocked]
  * @property {Pattern} [standsFor] For a fallback, the pattern whose call it takes.
  * @property {true} [hasFallback] The call should fail rather than wait for a handler.
+ * @property {boolean} [hasSuccessor] If the call is refused, another last resort is left.
  * @property {true} [isDeparted] The call only asks the agent about a departed pattern.
  */
 
@@ -43,6 +44,11 @@ class Search {
    */
   #unserved = []
   /**
+   * Those of them that may still have a handler, such as a drained one.
+   * @type {Pattern[]}
+   */
+  #declined = []
+  /**
    * The error for the first of the gone patterns that the agent remembers.
    * @type {Error | undefined}
    */
@@ -58,9 +64,9 @@ class Search {
    * @param {Directory} directory
    * @param {Fields} msg
    * @param {(among: Among) => Target} find
-   * @param {string} [madeBy] The pattern of the action that sends the message.
+   * @param {string[]} [madeBy] The patterns of the actions that have led to the message.
    */
-  constructor(routes, directory, msg, find, madeBy) {
+  constructor(routes, directory, msg, find, madeBy = []) {
     this.#madeBy = madeBy
     this.#routes = routes
     this.#directory = directory
@@ -84,8 +90,10 @@ class Search {
     if (fallbacks.length === 0) return best
     const targets = this.#routes.isAbsent(best.remote) ? fallbacks : [best, ...fallbacks]
     const untried = targets.find(({ remote }) => !remote?.isAmong(this.#unserved))
-    // If none has a provider in service, the best of them decides how the call ends.
-    return untried ? { ...untried, hasFallback: true } : targets[0]
+    if (untried) return { ...untried, hasFallback: true }
+    // None has a provider in service. If none has a handler at all, the call waits for the best.
+    const [lastResort, successor] = targets.filter(({ remote }) => remote?.isAmong(this.#declined))
+    return lastResort ? { ...lastResort, hasSuccessor: Boolean(successor) } : targets[0]
   }
 
   /**
@@ -103,8 +111,8 @@ class Search {
     for (;;) {
       const target = { ...this.#find({ ignored }), standsFor: best }
       const { remote, local } = target
-      // As a fallback, that action would send the same message again.
-      if ((remote?.name ?? local?.pattern) === this.#madeBy) return fallbacks
+      // As a fallback, such an action would send the same message again.
+      if (this.#madeBy.includes(remote?.name ?? local?.pattern)) return fallbacks
       if (local && routes.localFallbacks.has(local.pattern)) return [...fallbacks, target]
       if (!remote || !routes.isRemoteFallback(remote) || isObserved(remote)) return fallbacks
       fallbacks.push(target)
@@ -118,7 +126,11 @@ class Search {
    * @param {Target} target
    * @param {any} error
    */
-  async recover(remote, { hasFallback, standsFor }, error) {
+  async recover(remote, { hasFallback, hasSuccessor, standsFor }, error) {
+    if (hasSuccessor && error.notRun && error.code !== 'act_not_found') {
+      this.#declined = this.#declined.filter(({ name }) => name !== remote.name)
+      return
+    }
     if (hasFallback && this.#msg.idempotent$ && LOST.includes(error.code) && !error.notRun) {
       this.#lost = error
       this.#unserved.push(remote)
@@ -132,6 +144,7 @@ class Search {
     const refreshed = this.#directory.refresh()
     if (hasFallback) {
       this.#unserved.push(remote)
+      if (absent === undefined) this.#declined.push(remote)
       // Its remaining providers may not be fallbacks, and a call never skips those.
       if (standsFor) await refreshed
       return

@@ -21,7 +21,7 @@ function applies({ actions, call = {}, data, drains = [] }) {
   return !data && !hasOptions && actions.every((it) => it.at !== 'here' || isPlain(it))
 }
 
-/** The row's decision without its providers, or `undefined` if the agent's reply isn't final. */
+/** Stands in for the agent. Returns the decision without its providers, or an error. */
 function askAgent({ actions, drains = [] }, { remote, hasFallback, standsFor }) {
   const isOffer = (it) => it.at !== 'here' && parse(it.pattern).name === remote.name
   const offers = actions.filter((it) => isOffer(it) && (!standsFor || is(it, 'fallback')))
@@ -29,9 +29,10 @@ function askAgent({ actions, drains = [] }, { remote, hasFallback, standsFor }) 
   const willing = serving.filter((it) => !is(it, 'refusing'))
   if (willing.some((it) => !hasFallback || !drains.includes(it.at)))
     return `${standsFor ? 'fall back to' : 'run'} ${remote.name}`
-  if (hasFallback) return undefined
-  if (offers.length === 0) return `${remote.name} is absent`
-  return serving.length === 0 ? `wait for ${remote.name}` : 'no provider is left'
+  if (serving.length > 0) return refused(hasFallback ? 'act_not_found' : 'busy', 'no provider is left')
+  if (offers.length > 0 && !hasFallback) return `wait for ${remote.name}`
+  const error = refused('act_not_found', `${remote.name} is absent`)
+  return Object.assign(error, { details: { absent: remote.name } })
 }
 
 async function outcome(row) {
@@ -63,8 +64,12 @@ async function outcome(row) {
     if (target.local) return `${target.standsFor ? 'fall back to' : 'run'} ${local.pattern}`
     if (!target.remote) return 'no match'
     const decision = askAgent(row, target)
-    if (decision) return decision
-    await search.recover(target.remote, target, refused('act_not_found', 'it has no handler'))
+    if (typeof decision === 'string') return decision
+    try {
+      await search.recover(target.remote, target, decision)
+    } catch (error) {
+      return error.message
+    }
   }
 }
 

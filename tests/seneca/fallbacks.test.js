@@ -123,10 +123,14 @@ test('a call does not move to the fallback that has made it', async (t) => {
   const app = await attach(
     seneca().add(fallback(SHOP), function (msg, reply) {
       if (msg.cmd) reply({ by: SHOP })
-      else outcome(act(this, PAY)).then((by) => reply({ by }))
+      else outcome(act(this, msg.next)).then((by) => reply({ by }))
     }),
   )
-  assert.equal(await outcome(act(app, SHOP)), 'busy')
+  app.add('cmd:help', function (_, reply) {
+    outcome(act(this, PAY)).then((by) => reply({ by }))
+  })
+  await ready(app)
+  for (const next of [PAY, 'cmd:help']) assert.equal(await outcome(act(app, { role: 'shop', next })), 'act_execute')
   assert.equal(await outcome(act(app, PAY)), SHOP)
 })
 

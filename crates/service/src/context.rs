@@ -35,6 +35,8 @@ pub(super) struct Metadata {
     /// Like `passed`, but for local actions, including ones that other nodes can't call. This list
     /// never goes on the wire.
     pub(super) passed_here: Vec<Pattern>,
+    /// The fallbacks whose handlers have led to this call, directly or through other actions.
+    pub(super) made_by: Vec<Pattern>,
     /// The keys of the message that came from the caller's pattern, if the others are data.
     pub(super) pattern_keys: Option<Arc<[String]>>,
     /// The pins that have let a remote call in. This never goes on the wire.
@@ -55,7 +57,8 @@ pub(super) struct Metadata {
 impl Metadata {
     /// The memory taken by the parts that a caller can make large.
     pub(super) fn bytes(&self) -> usize {
-        let passed = self.passed.iter().flat_map(Pattern::pairs).flat_map(<[&str; 2]>::from);
+        let patterns = self.passed.iter().chain(&self.made_by);
+        let passed = patterns.flat_map(Pattern::pairs).flat_map(<[&str; 2]>::from);
         let keys = self.pattern_keys.as_deref().unwrap_or_default().iter().map(String::as_str);
         let texts = passed.chain(keys).chain(self.custom.as_deref());
         texts.map(|text| size_of::<String>() + text.len()).sum()
@@ -263,10 +266,11 @@ impl Context {
 
     /// The metadata of a call that the handler makes.
     pub(super) fn for_call(&self) -> Metadata {
-        let Metadata { transaction, custom, detached_depth, .. } = &self.inner.metadata;
+        let Metadata { transaction, custom, made_by, detached_depth, .. } = &self.inner.metadata;
         Metadata {
             transaction: transaction.clone(),
             custom: custom.clone(),
+            made_by: made_by.clone(),
             detached_depth: *detached_depth,
             ..Metadata::default()
         }

@@ -40,6 +40,8 @@ pub(crate) struct Request {
     pub(super) as_fallback: bool,
     /// See [`Constraints::has_fallback`].
     pub(super) has_fallback: bool,
+    /// See [`Constraints::made_by`].
+    pub(super) made_by: Vec<Pattern>,
     /// The result if no node has the action, as JSON.
     pub(super) default: Option<String>,
 }
@@ -64,8 +66,6 @@ impl Request {
     /// Returns the constraints other than `to`.
     pub(super) fn constraints(&self) -> Constraints<'_> {
         let is_sharded = self.shard.is_some();
-        // A prior skips its own action, but may go to the same pattern on another member.
-        let is_prior = !self.metadata.passed_here.is_empty();
         Constraints {
             destination: if is_sharded { Destination::Shard } else { Destination::Anywhere },
             at_least: self.at_least.as_ref(),
@@ -73,7 +73,7 @@ impl Request {
             as_fallback: self.as_fallback && self.metadata.is_routed,
             has_fallback: self.has_fallback,
             is_for_observers: self.mode.is_for_all() && self.at_least.is_some(),
-            made_by: self.context.as_ref().filter(|_| !is_prior).map(Context::pattern),
+            made_by: &self.made_by,
             passed: &self.metadata.passed,
             passed_here: &self.metadata.passed_here,
         }

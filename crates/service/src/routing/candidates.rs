@@ -77,8 +77,9 @@ pub(crate) struct Constraints<'a> {
     /// It is a call to all whose receivers overlap on purpose, as Seneca's observers do, so no
     /// pattern hides another.
     pub(crate) is_for_observers: bool,
-    /// The action whose handler makes the call. As a fallback, it would make the same call again.
-    pub(crate) made_by: Option<&'a Pattern>,
+    /// The actions whose handlers have led to the call. As a fallback, one of them would make the
+    /// same call again.
+    pub(crate) made_by: &'a [Pattern],
     /// The patterns whose actions have passed the call on.
     pub(crate) passed: &'a [Pattern],
     /// Like `passed`, but only for this member's actions.
@@ -163,6 +164,13 @@ impl Constraints<'_> {
         self.at_least.is_none_or(|least| {
             if self.is_exact { pattern == least } else { pattern.is_within(least) }
         })
+    }
+
+    /// Whether the caller's own fallback may get a call of this pattern. That could be any less
+    /// specific action, so none of those may have made the call.
+    pub(crate) fn may_leave_to_caller(&self, pattern: &Pattern, message: &impl Compared) -> bool {
+        let is_behind = |it: &Pattern| precedence(pattern, it).is_lt() && it.accepts(message);
+        self.has_fallback && !self.made_by.iter().any(is_behind)
     }
 
     /// Whether this member's action with this pattern has had its turn.

@@ -109,12 +109,15 @@ fn decide<A, O: Offered>(
         return chosen.filter(is_missing).cloned().map_or(Decision::NoMatch, Decision::NotAtMember);
     };
     let is_routed = matches!(constraints.destination, Destination::Anywhere | Destination::Shard);
-    let made_by = constraints.made_by.filter(|_| is_routed);
+    let made_by = if is_routed { constraints.made_by } else { &[] };
     let (mut route, mut fallbacks) = with_fallbacks(best, ranked, made_by);
     if !constraints.may_answer(&route.pattern) {
         return Decision::NoMatch;
     }
     if constraints.as_fallback {
+        if route.leads_to(made_by) {
+            return Decision::Absent(route.pattern);
+        }
         route = route.into_fallback();
     }
     if !is_routed {
@@ -142,13 +145,13 @@ fn decide<A, O: Offered>(
 fn with_fallbacks<A, O: Offered>(
     mut first: Route<A, O>,
     ranked: impl Iterator<Item = Route<A, O>>,
-    made_by: Option<&Pattern>,
+    made_by: &[Pattern],
 ) -> (Route<A, O>, Vec<Route<A, O>>) {
     let mut others = Vec::new();
     // A call never skips an action, so it gets no further than the first one that can't stand in.
     let fallbacks = ranked
         .filter(|route| !route.is_absent())
-        .take_while(|route| made_by.is_none_or(|maker| !route.leads_to(maker)))
+        .take_while(|route| !route.leads_to(made_by))
         .map(Route::into_fallback)
         .take_while(|route| !route.is_absent());
     for fallback in fallbacks {

@@ -43,9 +43,10 @@ impl<A, O: Offered> Route<A, O> {
         all.filter(|offer| !self.as_fallback || offer.stance() == Stance::Fallback)
     }
 
-    /// Whether it includes the local action with this pattern, or that action's replicas.
-    pub(super) fn leads_to(&self, action: &Pattern) -> bool {
-        self.pattern == *action || self.own.as_ref().is_some_and(|own| own.pattern == *action)
+    /// Whether it includes one of the actions with these patterns.
+    pub(super) fn leads_to(&self, actions: &[Pattern]) -> bool {
+        actions.contains(&self.pattern)
+            || self.own.as_ref().is_some_and(|own| actions.contains(&own.pattern))
     }
 
     pub(super) fn is_absent(&self) -> bool {

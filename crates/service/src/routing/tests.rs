@@ -84,7 +84,7 @@ struct Call {
     exact: bool,
     as_fallback: bool,
     has_fallback: bool,
-    made_by: Option<Pattern>,
+    made_by: Vec<Pattern>,
     passed: Vec<Pattern>,
 }
 
@@ -179,7 +179,7 @@ impl Row {
             as_fallback: call.as_fallback,
             has_fallback: call.has_fallback,
             is_for_observers: call.observers,
-            made_by: call.made_by.as_ref(),
+            made_by: &call.made_by,
             passed: &call.passed,
             passed_here: &[],
         }

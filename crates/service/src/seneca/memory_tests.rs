@@ -58,6 +58,7 @@ fn full_request() -> Vec<u8> {
         custom: Some(r#"{"user":1}"#.into()),
         passed: vec![pattern.clone()],
         passed_here: vec![pattern.clone()],
+        made_by: vec![pattern.clone()],
         pattern_keys: Some(["a".to_owned()].into()),
         pins: vec![pattern.clone()],
         is_routed: true,

@@ -140,6 +140,7 @@ pub(crate) struct Request<'a> {
     exact: bool,
     passed: Option<&'a str>,
     protected: Option<&'a str>,
+    made_by: Option<&'a str>,
     pattern_keys: Option<&'a str>,
 }
 
@@ -189,7 +190,8 @@ fn list_len(text: &str) -> usize {
     serde_json::from_str::<Vec<IgnoredAny>>(text).map_or(0, |list| list.len())
 }
 
-fn read_patterns(field: &str, list: &str) -> Result<Vec<Pattern>, String> {
+fn read_patterns(field: &str, list: Option<&str>) -> Result<Vec<Pattern>, String> {
+    let Some(list) = list else { return Ok(Vec::new()) };
     if list_len(list) > MAX_PATTERNS {
         return Err(format!("`{field}` has more than {MAX_PATTERNS} patterns"));
     }
@@ -299,7 +301,9 @@ impl<'a> Request<'a> {
         let Some(mode) = Mode::from_json(line.get("mode")) else {
             return refuse("invalid_mode", "`mode` must be \"tell\", \"act_all\" or \"tell_all\"");
         };
-        for name in ["chosen", "passed", "pattern_keys", "protected", "receiver", "timeout"] {
+        for name in
+            ["chosen", "made_by", "passed", "pattern_keys", "protected", "receiver", "timeout"]
+        {
             if line.get(name).is_some_and(|field| field.len() > FIELD_BYTES) {
                 let problem = format!("`{name}` is longer than {FIELD_BYTES} bytes");
                 return refuse(code::INVALID_MESSAGE, &problem);
@@ -323,6 +327,7 @@ impl<'a> Request<'a> {
             exact: line.get("exact") == Some("true"),
             passed: line.get("passed"),
             protected: line.get("protected"),
+            made_by: line.get("made_by"),
             pattern_keys: line.get("pattern_keys"),
         })
     }
@@ -345,7 +350,7 @@ impl<'a> Request<'a> {
 
     /// Reads the patterns of [`Routing::Protected`], if the caller asks for that.
     pub(crate) fn protected(&self) -> Result<Option<Vec<Pattern>>, String> {
-        self.protected.map(|list| read_patterns("protected", list)).transpose()
+        self.protected.map(|list| read_patterns("protected", Some(list))).transpose()
     }
 
     /// Reads the metadata that accompanies the message.
@@ -354,7 +359,7 @@ impl<'a> Request<'a> {
         message: &Fields<'_>,
         budget: &MemoryBudget,
     ) -> Result<Metadata, String> {
-        let passed = read_patterns("passed", self.passed.unwrap_or("[]"))?;
+        let passed = read_patterns("passed", self.passed)?;
         let pattern_keys: Option<Vec<String>> =
             serde_json::from_str(self.pattern_keys.unwrap_or("null"))
                 .map_err(|error| format!("`pattern_keys`: {}", problem(&error)))?;
@@ -369,6 +374,7 @@ impl<'a> Request<'a> {
             transaction: self.envelope.transaction().into(),
             custom: custom.map(Into::into),
             passed,
+            made_by: read_patterns("made_by", self.made_by)?,
             pattern_keys: pattern_keys.map(checked_pattern_keys).transpose()?,
             is_exact: self.exact || self.as_fallback,
             ..Metadata::default()
@@ -388,7 +394,7 @@ pub(crate) fn request(
     routing: Option<Routing<'_>>,
     act: &str,
 ) -> String {
-    let Metadata { transaction, custom, passed, .. } = metadata;
+    let Metadata { transaction, custom, passed, made_by, .. } = metadata;
     let sync = mode.is_some();
     // Round up, because a timeout of 0 ms would already have passed.
     let timeout = timeout.as_micros().div_ceil(1_000);
@@ -419,9 +425,10 @@ pub(crate) fn request(
             line.push_str(r#","unless_joining":true"#);
         }
     }
-    if !passed.is_empty() {
-        let passed = serde_json::to_string(passed).unwrap_or_default();
-        push(&mut line, &[r#","passed":"#, &passed]);
+    for (field, patterns) in [(r#","passed":"#, passed), (r#","made_by":"#, made_by)] {
+        if !patterns.is_empty() {
+            push(&mut line, &[field, &serde_json::to_string(patterns).unwrap_or_default()]);
+        }
     }
     if let Some(keys) = metadata.pattern_keys.as_deref() {
         let keys = serde_json::to_string(keys).unwrap_or_default();

@@ -101,6 +101,26 @@ fn call_does_not_move_to_the_action_that_has_made_it() {
 }
 
 #[test]
+fn call_does_not_move_to_an_action_that_has_led_to_it_through_another_member() {
+    let _others = with_others();
+    let (stable, canary) = stable_and_canary();
+    let helper = join(&stable, server());
+    for (service, pattern, next) in [(&stable, PURGE, "cmd:help"), (&helper, "cmd:help", DRY)] {
+        let inner = service.clone();
+        let handler = move |_: Value| Ok(json!({ "by": outcome(inner.call(next)) }));
+        service.add_fallback(pattern, handler).unwrap();
+    }
+    refuse(&canary, DRY);
+    finds_offers(&helper, DRY, 1);
+    finds_offers(&helper, PURGE, 1);
+    finds_offers(&stable, "cmd:help", 1);
+    assert_eq!(outcome(canary.call(PURGE)), "busy");
+    assert_eq!(helper.stats().requests, 1);
+    stable.close();
+    helper.close();
+}
+
+#[test]
 fn call_that_belongs_to_an_absent_pattern_does_not_move_past_the_action_that_says_so() {
     let _others = with_others();
     let caller = first(server());
@@ -125,6 +145,14 @@ fn caller_with_a_fallback_of_its_own_is_told_to_go_on() {
     options.at_least = DRY.parse().ok();
     assert_eq!(outcome(stable.call(DRY).options(options.clone())), "busy");
     options.has_fallback = true;
-    assert_eq!(outcome(stable.call(DRY).options(options)), "act_not_found");
+    assert_eq!(outcome(stable.call(DRY).options(options.clone())), "act_not_found");
     assert_eq!(moved_calls(&stable), 1);
+
+    // Unless that fallback may be the very action that makes the call.
+    let inner = stable.clone();
+    let handler =
+        move |_: Value| Ok(json!({ "by": outcome(inner.call(DRY).options(options.clone())) }));
+    stable.add_fallback(PURGE, handler).unwrap();
+    assert_eq!(outcome(stable.call(PURGE)), "busy");
+    stable.close();
 }
