@@ -13,6 +13,8 @@ use crate::pattern::compare::{Compared, STRUCTURE, as_text};
 
 /// The maximum number of keys in an object, not counting nested objects.
 const MAX_KEYS: usize = 65_536;
+/// Up to this many keys are searched without an index.
+const FEW_KEYS: usize = 24;
 /// An error names at most this many keys of a message.
 const MAX_SHOWN_KEYS: usize = 16;
 /// An error shows no key or value that is longer than this many bytes.
@@ -37,8 +39,8 @@ pub(crate) struct Field<'a> {
 #[derive(Clone, Default)]
 pub(crate) struct Index {
     spans: Vec<Span>,
-    /// Places in `spans`, which the first lookup sorts.
-    by_hash: OnceLock<Vec<HashedKey>>,
+    /// Places in `spans`, which the first lookup sorts. `None` if comparing every key is faster.
+    by_hash: OnceLock<Option<Vec<HashedKey>>>,
 }
 
 #[derive(Clone)]
@@ -117,7 +119,14 @@ impl<'a> Fields<'a> {
 
     /// Returns a value's JSON text, even if it is null. If a key is repeated, the last one counts.
     pub(crate) fn value(&self, key: &str) -> Option<&'a str> {
-        let by_hash = self.index.by_hash.get_or_init(|| self.sorted_keys());
+        let sort = || (!self.has_few_plain_keys()).then(|| self.sorted_keys());
+        let Some(by_hash) = self.index.by_hash.get_or_init(sort) else {
+            let is_named = |Span { key: quoted, .. }: &&Span| {
+                quoted.len() == key.len() + 2
+                    && self.text.as_bytes()[quoted.start + 1..quoted.end - 1] == *key.as_bytes()
+            };
+            return self.index.spans.iter().rfind(is_named).map(|it| &self.text[it.value.clone()]);
+        };
         let hash = KeyHasher::new().hash(key);
         let up_to_hash = &by_hash[..by_hash.partition_point(|it| it.hash <= hash)];
         let alike = up_to_hash.iter().rev().take_while(|it| it.hash == hash);
@@ -161,6 +170,12 @@ impl<'a> Fields<'a> {
 
     fn field(&self, span: &Span) -> Field<'a> {
         Field { key: &self.text[span.key.clone()], value: &self.text[span.value.clone()] }
+    }
+
+    /// Whether there are only a few keys, and each is written without escapes.
+    fn has_few_plain_keys(&self) -> bool {
+        let is_plain = |span: &Span| !self.text.as_bytes()[span.key.clone()].contains(&b'\\');
+        self.len() <= FEW_KEYS && self.index.spans.iter().all(is_plain)
     }
 
     fn sorted_keys(&self) -> Vec<HashedKey> {

@@ -11,8 +11,6 @@ use serde_json::value::RawValue;
 
 use crate::json::keys::unquoted;
 
-const WHITESPACE: [char; 4] = [' ', '\t', '\r', '\n'];
-
 /// Passes each top-level field of an object to `take`, with its key still in quotes.
 ///
 /// # Errors
@@ -65,9 +63,9 @@ struct Rest<'a>(&'a str);
 impl<'a> Rest<'a> {
     /// Skips white space, and then `sign` and more white space if `sign` comes next.
     fn skip(&mut self, sign: char) -> bool {
-        self.0 = self.0.trim_start_matches(WHITESPACE);
+        self.0 = after_whitespace(self.0);
         let Some(rest) = self.0.strip_prefix(sign) else { return false };
-        self.0 = rest.trim_start_matches(WHITESPACE);
+        self.0 = after_whitespace(rest);
         true
     }
 
@@ -85,6 +83,12 @@ impl<'a> Rest<'a> {
         let key = self.value().filter(|key| key.starts_with('"'))?;
         if self.skip(':') { Some((key, self.value()?)) } else { None }
     }
+}
+
+/// Unlike ASCII's white space, JSON's has no form feed.
+fn after_whitespace(text: &str) -> &str {
+    let blanks = text.bytes().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
+    &text[blanks.count()..]
 }
 
 /// Has the parser explain why text isn't an object, so that the error has the right position.
