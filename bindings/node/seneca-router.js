@@ -185,8 +185,8 @@ class Router {
       const { remote } = search.best
       if (remote) this.#internals.rename(message, remote.name)
     }
-    const madeBy = this.#internals.parentPatterns(message.meta)
-    const target = await this.#forwardToBest(message, route, find, prepare, madeBy)
+    const parents = this.#internals.parentPatterns(message.meta)
+    const target = await this.#forwardToBest(message, route, find, prepare, parents)
     if (target.remote) return
     if (!local && this.#member.problem) throw this.#member.problem
     if (local && route?.entry !== undefined && local.pattern !== route.entry) {
@@ -274,9 +274,10 @@ class Router {
    * @param {Route | undefined} route
    * @param {(among: Among) => Target} find
    * @param {(search: Search) => Promise<void>} prepare
-   * @param {string[]} [madeBy] The patterns of the actions that must not be the fallback.
+   * @param {string[]} [parents] The patterns of local actions that must not be the fallback.
    */
-  async #forwardToBest(message, route, find, prepare, madeBy) {
+  async #forwardToBest(message, route, find, prepare, parents = []) {
+    const madeBy = [...parents, ...(message.seneca[INCOMING]?.route.madeBy ?? [])]
     const search = new Search(this.#routes, this.#directory, message.msg, find, madeBy)
     try {
       return await this.#tryInTurn(search, message, route, prepare)

@@ -134,6 +134,21 @@ test('a call does not move to the fallback that has made it', async (t) => {
   assert.equal(await outcome(act(app, PAY)), SHOP)
 })
 
+test('nor to one that has led to it through another process, or past that one', async (t) => {
+  const { attach, node } = await cluster(t)
+  await node.serve(CARD, () => {
+    throw Object.assign(new Error('no'), { code: 'busy', notRun: true })
+  })
+  await attach(seneca(answering(fallback(SHOP))), { pin: SHOP })
+  let runs = 0
+  await node.serve(PAY, () => node.act('cmd:help', { run: ++runs }), { fallback: true })
+  const helper = seneca().add('cmd:help', function (_, reply) {
+    outcome(act(this, CARD)).then((by) => reply({ by }))
+  })
+  await attach(helper, { pin: 'cmd:help' })
+  assert.deepEqual([await node.act(PAY), runs], [{ by: 'act_execute' }, 1])
+})
+
 test('a new process neither runs a hidden action nor ends a prior, until `retire`', async (t) => {
   for (const [setUp, afterwards] of [
     [() => seneca(answering(SHOP)), SHOP],

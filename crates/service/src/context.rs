@@ -77,6 +77,9 @@ pub(super) struct Restrictions<'a> {
     pins: &'a [Pattern],
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     exact: bool,
+    /// Such a router must not send the handler's own calls to one of these as a fallback.
+    #[serde(skip_serializing_if = "<[Pattern]>::is_empty")]
+    made_by: &'a [Pattern],
 }
 
 /// Who waits for a handler's result.
@@ -257,6 +260,7 @@ impl Context {
             pattern_keys: pattern_keys.as_deref(),
             pins: if pins.iter().any(|pin| own.is_within(pin)) { &[] } else { pins },
             exact: self.inner.metadata.is_exact,
+            made_by: &self.inner.metadata.made_by,
         }
     }
 

@@ -155,7 +155,7 @@ impl Driver {
             }
             return State::Sending(Box::new(next));
         }
-        if self.is_for_callers_fallback(&decision) {
+        if self.is_for_callers_fallback() {
             // "Not found" tells the caller's own router to go on.
             self.count_moves(decision.routes());
             self.history.forget_refusals();
@@ -241,10 +241,8 @@ impl Driver {
     }
 
     /// Whether the caller has a fallback of its own, which the call may move to.
-    fn is_for_callers_fallback(&self, decision: &Decision) -> bool {
-        let request = &self.request;
-        let may_leave = |it| request.constraints().may_leave_to_caller(it, &request.fields());
-        self.history.allows_move() && decision.pattern().is_some_and(may_leave)
+    fn is_for_callers_fallback(&self) -> bool {
+        self.request.has_fallback && self.history.allows_move()
     }
 
     /// Counts the call for the routes that it leaves to a fallback although they are in service.
@@ -262,7 +260,7 @@ impl Driver {
     fn next_try(&mut self, decision: &Decision) -> Option<Try> {
         let Selected { route, place, prospect } =
             self.request.take_place(decision, &self.history)?;
-        if prospect.is_drained && self.is_for_callers_fallback(decision) {
+        if prospect.is_drained && self.is_for_callers_fallback() {
             return None;
         }
         self.count_moves(decision.routes().take(prospect.rank));

@@ -166,13 +166,6 @@ impl Constraints<'_> {
         })
     }
 
-    /// Whether the caller's own fallback may get a call of this pattern. That could be any less
-    /// specific action, so none of those may have made the call.
-    pub(crate) fn may_leave_to_caller(&self, pattern: &Pattern, message: &impl Compared) -> bool {
-        let is_behind = |it: &Pattern| precedence(pattern, it).is_lt() && it.accepts(message);
-        self.has_fallback && !self.made_by.iter().any(is_behind)
-    }
-
     /// Whether this member's action with this pattern has had its turn.
     pub(crate) fn skips_here(&self, own: &Pattern) -> bool {
         self.passed.contains(own) || self.passed_here.contains(own)

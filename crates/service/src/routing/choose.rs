@@ -115,9 +115,6 @@ fn decide<A, O: Offered>(
         return Decision::NoMatch;
     }
     if constraints.as_fallback {
-        if route.leads_to(made_by) {
-            return Decision::Absent(route.pattern);
-        }
         route = route.into_fallback();
     }
     if !is_routed {

@@ -145,14 +145,6 @@ fn caller_with_a_fallback_of_its_own_is_told_to_go_on() {
     options.at_least = DRY.parse().ok();
     assert_eq!(outcome(stable.call(DRY).options(options.clone())), "busy");
     options.has_fallback = true;
-    assert_eq!(outcome(stable.call(DRY).options(options.clone())), "act_not_found");
+    assert_eq!(outcome(stable.call(DRY).options(options)), "act_not_found");
     assert_eq!(moved_calls(&stable), 1);
-
-    // Unless that fallback may be the very action that makes the call.
-    let inner = stable.clone();
-    let handler =
-        move |_: Value| Ok(json!({ "by": outcome(inner.call(DRY).options(options.clone())) }));
-    stable.add_fallback(PURGE, handler).unwrap();
-    assert_eq!(outcome(stable.call(PURGE)), "busy");
-    stable.close();
 }
