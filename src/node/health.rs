@@ -31,6 +31,11 @@ pub enum Health {
     /// The node has left, was stopped or has panicked. [`Node::ensure_running`] tells a panic from
     /// the others.
     Stopped,
+    /// The node has joined, but another member had its name first, so nobody can find or call it.
+    ///
+    /// A [duplicate](crate::member::Member::duplicate) keeps running, and can read and write. It
+    /// isn't ready until the other member has left or failed.
+    Duplicate,
 }
 
 impl Node {
@@ -49,6 +54,7 @@ impl Node {
         self.with_core(|core, _| match core.members().alive() {
             _ if core.phase() > Phase::Running => Health::Leaving,
             _ if !core.has_joined(None) => Health::Joining,
+            _ if core.members().is_duplicate(core.me()) => Health::Duplicate,
             _ if core.is_isolated() => Health::Isolated,
             [] => Health::Alone,
             _ => Health::Joined,
@@ -58,8 +64,15 @@ impl Node {
 
 impl Health {
     /// Returns `true` if your application should receive requests. A node is ready from the moment
-    /// it has received the cluster's state until it begins to leave, or stops.
+    /// it has received the cluster's state until it begins to leave, or stops, except while it is a
+    /// [duplicate](Health::Duplicate). To find out whether it has joined, use [`Node::wait_joined`].
     pub fn is_ready(self) -> bool {
+        self.is_participating() && self != Health::Duplicate
+    }
+
+    /// Whether the node has joined and hasn't begun to leave, even as a duplicate. Not public API.
+    #[doc(hidden)]
+    pub fn is_participating(self) -> bool {
         !matches!(self, Health::Joining | Health::Leaving | Health::Stopped)
     }
 

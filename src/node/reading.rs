@@ -23,8 +23,9 @@ use crate::value::{RESERVED_PREFIX, Value};
 ///
 /// The copy is incomplete until the node has joined, so a read that could miss a key waits for the
 /// join, but only until 10 seconds after the node's start. From then on, [`Node::get`] fails for a
-/// key that hasn't arrived, and the other reads return what there is and log a warning. Once the
-/// node has joined, reads never wait for the network.
+/// key that hasn't arrived, and the other reads return what there is and log a warning. Reads of
+/// [shared keys](crate::SharedKeys::get) all fail. Once the node has joined, reads never wait for
+/// the network.
 ///
 /// Reads of this node's own keys or of reserved keys don't wait, and neither does listing the
 /// members by their state. Nor do reads in a simulation, in a [condition](Node::wait_until), or in a

@@ -36,7 +36,7 @@ impl SharedKeys {
     /// let shared = Node::builder().start()?.shared();
     /// shared.edit("blocked").if_absent().set(&["eve"])?.wait_replicated(timeout)?;
     ///
-    /// while let Some(entry) = shared.entry("blocked") {
+    /// while let Some(entry) = shared.entry("blocked")? {
     ///     let mut names: Vec<String> = entry.decode()?;
     ///     names.push("mallory".to_owned());
     ///     let edit = shared.edit("blocked").if_version(&entry.version).note("spam");

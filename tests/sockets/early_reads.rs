@@ -20,7 +20,7 @@ fn reads_wait_for_the_join() {
     first.shared().set("blocked", "eve").unwrap();
     let reads: [fn(&Node) -> bool; 9] = [
         |node| node.shared().get::<String>("blocked").unwrap().is_some(),
-        |node| node.shared().list("").len() == 1,
+        |node| node.shared().list("").unwrap().len() == 1,
         |node| node.get("db", "port").unwrap() == Some(5432),
         |node| node.entries("db").len() == 1,
         |node| node.find("po").len() == 1,
@@ -57,6 +57,10 @@ fn reads_stop_waiting_ten_seconds_after_the_start() {
     assert!(started.elapsed() >= WAIT);
     let waited = Instant::now();
     assert!(matches!(node.shared().get::<u8>("mode"), Err(Error::NotJoined { .. })));
+    assert!(matches!(node.shared().entry("mode"), Err(Error::NotJoined { .. })));
+    assert!(matches!(node.shared().value("mode"), Err(Error::NotJoined { .. })));
+    assert!(matches!(node.shared().list(""), Err(Error::NotJoined { .. })));
+    assert_eq!(offline.shared().list("").unwrap().len(), 1);
     assert!(matches!(node.get::<u8>("db", "port"), Err(Error::NotJoined { .. })));
     assert_eq!(node.owners("job", 1, MemberFilter::alive()), []);
     assert_eq!(node.find("role").len(), 1);

@@ -25,7 +25,7 @@ fn data_directory_is_used_only_while_the_node_runs() {
     assert!(matches!(start(), Err(Error::DataDir { .. })));
     first.shared().set("mode", "fast").unwrap();
     first.stop();
-    assert!(start().unwrap().shared().value("mode").is_some());
+    assert!(start().unwrap().shared().value("mode").unwrap().is_some());
 }
 
 #[test]

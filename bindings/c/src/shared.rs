@@ -36,7 +36,7 @@ pub unsafe extern "C" fn gv_shared_list(
     run(|| {
         // SAFETY: the caller follows the contract in grapevine.h.
         let prefix = unsafe { text("prefix", prefix) }?;
-        list(&readable_keys(node, JOIN_TIMEOUT)?.list(&prefix), shared_entry_of)
+        list(&readable_keys(node, JOIN_TIMEOUT)?.list(&prefix)?, shared_entry_of)
     })
 }
 
@@ -66,5 +66,5 @@ pub(crate) fn readable_keys(node: *mut gv_node, timeout: Duration) -> Result<Sha
 
 fn entry(node: *mut gv_node, key: &str) -> Result<SharedEntry, Problem> {
     let missing = || Problem::new("not_found", format!("there is no shared key {key:?}"));
-    readable_keys(node, JOIN_TIMEOUT)?.entry(key).ok_or_else(missing)
+    readable_keys(node, JOIN_TIMEOUT)?.entry(key)?.ok_or_else(missing)
 }

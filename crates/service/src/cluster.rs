@@ -197,7 +197,7 @@ pub(super) fn watch(events: &Subscription, runtime: &Runtime, started_as: PeerAd
                 continue;
             }
             recv(fallback_check) -> _ => {
-                if node.health().is_ready() && runtime.work.phase() <= Phase::Running {
+                if node.health().is_participating() && runtime.work.phase() <= Phase::Running {
                     runtime.fallback_check.warn();
                 }
                 continue;
@@ -264,8 +264,8 @@ fn review_routes(runtime: &Runtime) -> Receiver<Instant> {
             }
         }
     }
-    let is_ready = runtime.node.health().is_ready();
-    if is_ready && runtime.routes.write_pending() { after(RETRY_PERIOD) } else { never() }
+    let may_write = runtime.node.health().is_participating();
+    if may_write && runtime.routes.write_pending() { after(RETRY_PERIOD) } else { never() }
 }
 
 /// Stops holding calls for the next worker of an action, if none is to come.

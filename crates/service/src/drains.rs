@@ -44,7 +44,7 @@ struct Stored {
 impl Drained {
     /// Returns the drain of the member with this name, as far as a node knows.
     pub fn of(node: &Node, name: &Name) -> Option<Drained> {
-        let entry = node.shared().entry(&key_of(name))?;
+        let entry = node.shared().entry_so_far(&key_of(name))?;
         drained_in(&entry).map(|_| Drained { note: entry.note, ttl: entry.ttl })
     }
 }

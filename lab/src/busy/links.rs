@@ -274,7 +274,7 @@ impl<'a> Run<'a> {
         }
         let table = node.shared();
         node.value(self.writer.addr(), "lease").is_none()
-            || self.shared_leases().any(|key| table.value(&key).is_none())
+            || self.shared_leases().any(|key| table.entry_so_far(&key).is_none())
     }
 
     fn publish(&mut self) {

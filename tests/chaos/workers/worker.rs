@@ -93,9 +93,12 @@ fn share(node: &Node, commands: mpsc::Receiver<String>) -> Result<(), grapevine_
                 "publish" => topic.publish(value),
                 _ => Ok(()),
             };
-            let report = match outcome {
-                Ok(()) if verb == "list" => json!({ "entries": shared.list("") }),
-                Ok(()) => json!({}),
+            let report = outcome.and_then(|()| match verb {
+                "list" => Ok(json!({ "entries": shared.list("")? })),
+                _ => Ok(json!({})),
+            });
+            let report = match report {
+                Ok(report) => report,
                 Err(error) => {
                     json!({ "error": { "code": error.code(), "message": error.to_string() } })
                 }

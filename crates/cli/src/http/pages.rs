@@ -285,7 +285,7 @@ impl Pages {
     /// Returns a key's current value, or the one in its history with this version.
     fn shared_value(&self, key: &str, version: &str) -> Response {
         if version.is_empty() {
-            return whole(self.shared.value(key).as_ref());
+            return whole(self.shared.entry_so_far(key).map(|entry| entry.value).as_ref());
         }
         let changes = self.shared.history(key).map(|it| it.changes).unwrap_or_default();
         whole(changes.iter().filter(|it| it.version == version).find_map(|it| it.value.as_ref()))

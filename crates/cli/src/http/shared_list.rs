@@ -31,10 +31,11 @@ pub(super) struct SharedList<'a> {
 impl<'a> SharedList<'a> {
     /// Lists the keys. Spaces around the prefix only count if a key really has them.
     pub(super) fn new(shared: &SharedKeys, typed: &'a str) -> SharedList<'a> {
-        let is_exact =
-            typed == typed.trim() || shared.snapshot(typed).count() > 0 || was_key(shared, typed);
+        let is_exact = typed == typed.trim()
+            || shared.snapshot_so_far(typed).count() > 0
+            || was_key(shared, typed);
         let prefix = if is_exact { typed } else { typed.trim() };
-        let all = shared.snapshot(prefix);
+        let all = shared.snapshot_so_far(prefix);
         let count = all.count();
         let mut first: Vec<SharedEntry> = all.entries().take(ENTRIES).collect();
         for entry in &mut first {
@@ -52,12 +53,13 @@ impl<'a> SharedList<'a> {
 }
 
 fn was_key(shared: &SharedKeys, key: &str) -> bool {
-    shared.value(key).is_none() && shared.history(key).is_some_and(|it| !it.changes.is_empty())
+    shared.entry_so_far(key).is_none()
+        && shared.history(key).is_some_and(|it| !it.changes.is_empty())
 }
 
 fn similar(shared: &SharedKeys, prefix: &str) -> Option<Key> {
     let wanted = prefix.trim_matches(['*', '/', '"', '\'']).to_lowercase();
-    let all = shared.snapshot("");
+    let all = shared.snapshot_so_far("");
     all.entries()
         .take(SEARCHED)
         .map(|entry| entry.key)

@@ -267,6 +267,8 @@ pub enum Reply {
     },
     Health {
         health: Health,
+        /// Whether the agent has joined and isn't leaving. It is true for a duplicate, because
+        /// `watch --exec` stops updating without it, and may be older than the agent.
         ready: bool,
         peer: PeerAddr,
         name: Name,

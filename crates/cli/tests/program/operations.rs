@@ -64,7 +64,7 @@ fn the_cli_agrees_with_the_other_front_ends() {
 fn conditions_in_the_library_agree_with_the_other_front_ends() {
     let service = start(&[]);
     let shared = service.node().shared();
-    let read = || json!(shared.entry("k"));
+    let read = || json!(shared.entry("k").unwrap());
     check_conditions(read, |row, version| {
         let mut edit = shared.edit("k");
         if let Some(version) = version {
@@ -216,9 +216,9 @@ fn perform(service: &Service, row: &Row) -> Result<Value, Code> {
         }
         "shared_set" => shared.set(key, &row.value).map(|_| Value::Null)?,
         "shared_delete" => shared.delete(key).map(|_| Value::Null)?,
-        "shared_get" => json!(shared.value(key)),
-        "shared_entry" => json!(shared.entry(key).map(|it| (it.key, it.value))),
-        "shared_list" => each(&json!(shared.list(key)), "value"),
+        "shared_get" => json!(shared.value(key).unwrap()),
+        "shared_entry" => json!(shared.entry(key).unwrap().map(|it| (it.key, it.value))),
+        "shared_list" => each(&json!(shared.list(key).unwrap()), "value"),
         "publish" => node.topic(key)?.publish(&row.value).map(|()| Value::Null)?,
         "ping" => json!(node.ping(key, LONG)?),
         "forget" => node.forget(key).map(|()| Value::Null)?,

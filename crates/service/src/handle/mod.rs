@@ -260,7 +260,7 @@ impl Service {
     /// Returns all known providers and their patterns, including this node, sorted by address.
     pub fn services(&self) -> Vec<ServiceInfo> {
         let runtime = &self.inner.runtime;
-        if runtime.node.health().is_ready() {
+        if runtime.node.health().is_participating() {
             // The directory may be a moment behind a join that has just finished.
             let _ = runtime.wait_joined(Duration::ZERO);
         }

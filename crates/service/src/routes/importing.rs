@@ -32,7 +32,8 @@ impl Routes {
         let mut last_write = None;
         for record in records {
             let key = record.key();
-            let is_known = self.is_retired(&record.pattern) || self.shared.entry(&key).is_some();
+            let is_known =
+                self.is_retired(&record.pattern) || self.shared.entry_so_far(&key).is_some();
             if is_known || record.retired {
                 imported.skipped += 1;
                 continue;

@@ -106,7 +106,7 @@ impl Routes {
     }
 
     pub(super) fn undo_retirements(&self) {
-        if !self.node.health().is_ready() {
+        if !self.node.health().is_participating() {
             return;
         }
         // The lock keeps a retirement from overtaking the start of a provider.
@@ -157,7 +157,7 @@ impl Routes {
     fn create(&self, record: &Record) -> Result<(), Error> {
         let key = record.key();
         let edit = self.shared.edit_route(&key);
-        match self.shared.entry(&key) {
+        match self.shared.entry_so_far(&key) {
             None => edit.if_absent().set(record).map(drop),
             Some(entry) if Record::of(&entry).is_some() => Ok(()),
             Some(other) => edit.if_version(&other.version).set(record).map(drop),
@@ -179,7 +179,7 @@ impl Routes {
 
     /// Returns the record that the table has in the place of this one, and its version.
     fn stored(&self, record: &Record) -> Option<(Record, String)> {
-        let entry = self.shared.entry(&record.key())?;
+        let entry = self.shared.entry_so_far(&record.key())?;
         Some((Record::of(&entry)?, entry.version))
     }
 }

@@ -48,7 +48,7 @@ pub fn general_and_specific() -> (Service, Service) {
 
 /// The keys of the records that a member has, without their prefix.
 pub fn records(service: &Service) -> Vec<String> {
-    let entries = service.node().shared().list(PREFIX);
+    let entries = service.node().shared().list(PREFIX).unwrap();
     entries.iter().map(|entry| entry.key[PREFIX.len()..].to_owned()).collect()
 }
 

@@ -56,17 +56,32 @@ fn pod_whose_pin_is_its_pattern_leaves_no_record_under_its_name() {
 }
 
 #[test]
+fn duplicate_records_its_patterns() {
+    let _others = with_others();
+    let holder = server().gossip(calm().name("web")).start().unwrap();
+    holder.wait_joined(LONG).unwrap();
+    let node = calm().name("web").seed(holder.node().addr());
+    let duplicate = server().gossip(node).start().unwrap();
+    duplicate.wait_joined(LONG).unwrap();
+    assert_eq!(duplicate.node().health().as_str(), "duplicate");
+
+    echo(&duplicate, PURGE, "general");
+    echo(&duplicate, DRY, "specific");
+    is_recorded(&holder);
+}
+
+#[test]
 fn records_stay_out_of_lists_watches_and_imports() {
     let _others = with_others();
     let (general, _specific) = general_and_specific();
     let shared = general.node().shared();
     let watch = shared.watch("grapevine/");
-    let backup = shared.list(PREFIX);
+    let backup = shared.list(PREFIX).unwrap();
     general.retire(DRY).unwrap();
     shared.set("grapevine/mine", 1).unwrap();
     shared.import(backup.into_iter().map(|it| (it.key, it.value, it.ttl))).unwrap();
     assert_eq!(general.retired(), [dry()]);
-    assert_eq!([shared.list("").len(), watch.try_iter().count()], [1, 1]);
+    assert_eq!([shared.list("").unwrap().len(), watch.try_iter().count()], [1, 1]);
     assert_eq!(general.node().stats().shared_keys, 1);
 }
 

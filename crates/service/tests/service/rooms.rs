@@ -34,7 +34,7 @@ fn plant_records(service: &Service, key: &str, count: usize) {
 }
 
 fn has(service: &Service, name: &str) -> bool {
-    service.node().shared().entry(&format!("{PREFIX}{name}")).is_some()
+    service.node().shared().entry(&format!("{PREFIX}{name}")).unwrap().is_some()
 }
 
 fn is_full(service: &Service, room: &str) -> bool {

@@ -41,7 +41,7 @@ pub fn check(input: &[u8]) -> Option<usize> {
         }
     };
     let shared = node.shared();
-    let restored = shared.list("").len();
+    let restored = shared.list("").unwrap().len();
     sim.run_for(secs(2));
     // NTP corrects a clock that is behind.
     let corrected_ms = clock_ms.max(0);
@@ -54,7 +54,7 @@ pub fn check(input: &[u8]) -> Option<usize> {
     sim.cut_power(&node);
     let node = sim.start_with_clock(host(), corrected_ms).expect("it can read its own files");
     if was_written {
-        let value = node.shared().value("mode").expect("the write was saved");
+        let value = node.shared().value("mode").unwrap().expect("the write was saved");
         assert_eq!(value.as_str(), Some("new"));
     }
     Some(restored)

@@ -38,9 +38,9 @@ pub fn check(input: &[u8]) -> Option<bool> {
     match sim.start(host()) {
         Ok(node) => {
             let shared = node.shared();
-            assert_eq!(shared.list("").len(), values.len());
+            assert_eq!(shared.list("").unwrap().len(), values.len());
             for (key, value) in values.into_iter().enumerate() {
-                assert_eq!(shared.value(&key.to_string()), Some(value));
+                assert_eq!(shared.value(&key.to_string()).unwrap(), Some(value));
             }
             Some(true)
         }

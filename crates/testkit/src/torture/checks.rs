@@ -315,10 +315,10 @@ impl Run<'_> {
         let process = &self.processes[id];
         let health = process.node.health();
         if process.ready.is_some() {
-            let problem = (!health.is_ready()).then(|| format!("it is {health:?}"));
+            let problem = (!health.is_participating()).then(|| format!("it is {health:?}"));
             return self.check(Rule::NodesStayReady, id, problem);
         }
-        if !health.is_ready() {
+        if !health.is_participating() {
             return;
         }
         self.note(format_args!("sees that process {id} is ready"));
@@ -576,7 +576,7 @@ impl Run<'_> {
                 Some(MemberState::Alive | MemberState::Joining)
             );
             // A node that is still joining is about to need the members that it doesn't list yet.
-            let is_needed = !process.node.health().is_ready()
+            let is_needed = !process.node.health().is_participating()
                 && process.expected.iter().any(|fact| fact.owner == *other);
             let theirs = self.processes[*other].node.security().keyring();
             *other != id

@@ -252,7 +252,7 @@ impl Trial {
     }
 
     fn ready(&self, host: usize) -> Option<Node> {
-        self.hosts[host].node.clone().filter(|node| node.health().is_ready())
+        self.hosts[host].node.clone().filter(|node| node.health().is_participating())
     }
 
     fn new_key(&mut self, prefix: &str) -> String {

@@ -35,7 +35,7 @@ impl OwnEvents {
             ready,
             times_ready: 0,
             early_peers: Vec::new(),
-            is_joining: !node.health().is_ready(),
+            is_joining: !node.health().is_participating(),
             failures: Vec::new(),
             verdicts: Vec::new(),
             last_reconnected: None,
@@ -71,7 +71,7 @@ impl Run<'_> {
         let Process { node, own_events: events, .. } = &mut self.processes[id];
         events.times_ready += events.ready.try_iter().filter(|it| *it == Event::Ready).count();
         let health = node.health();
-        let expected = if health.is_ready() { 1 } else { 0 };
+        let expected = if health.is_participating() { 1 } else { 0 };
         let problem = (events.times_ready != expected)
             .then(|| format!("it is {health:?} after {} `Ready` events", events.times_ready));
         self.check(Rule::ReadinessIsAnnounced, id, problem);

@@ -61,8 +61,8 @@ impl Run<'_> {
 /// Returns the number of keys that count toward the quota afterward, although nobody can see them.
 fn delete_forged_keys(node: &Node) -> Result<usize, Error> {
     let shared = node.shared();
-    for entry in shared.list(FORGED_PREFIX) {
+    for entry in shared.list(FORGED_PREFIX)? {
         shared.delete(&entry.key)?;
     }
-    Ok(node.stats().shared_keys - shared.list("").len())
+    Ok(node.stats().shared_keys - shared.list("")?.len())
 }

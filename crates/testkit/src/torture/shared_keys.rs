@@ -120,12 +120,12 @@ impl Run<'_> {
         let limits = self.torture.deployment.config.limits;
         let is_beyond_quota = match content {
             Content::Value { bytes, ttl } => {
-                let listed = user.handle.list("");
+                let listed = user.handle.list("").unwrap();
                 let others = || listed.iter().filter(|entry| entry.key != key);
                 let size_of = |key: &str, bytes| key.len() + bytes + STORED_OVERHEAD_BYTES;
                 let used: usize =
                     others().map(|it| size_of(&it.key, it.value.as_msgpack().len())).sum();
-                let is_new = user.handle.value(&key).is_none();
+                let is_new = user.handle.value(&key).unwrap().is_none();
                 let is_full = |used: usize, limit: usize| match ttl {
                     Some(_) => used * 10 >= limit / 4 * 9,
                     None => used >= limit / 4,
@@ -166,7 +166,7 @@ impl Run<'_> {
         let Some(user) = &self.processes[id].shared else { return };
         let write = &self.writes[number];
         let is_gone = matches!(write.content, Content::Tombstone);
-        let read = user.handle.value(&write.key).map(|value| number_of(&value));
+        let read = user.handle.value(&write.key).unwrap().map(|value| number_of(&value));
         let before = user.seen.get(&write.key).map(|seen| &self.writes[seen.write]);
         let unbeaten = before.filter(|before| before.rank >= write.rank);
         let problem = if read != (!is_gone).then_some(Some(number)) {
@@ -231,7 +231,7 @@ impl Run<'_> {
         for key in user.table.catch_up().into_iter().filter(|key| !key.starts_with(FORGED_PREFIX)) {
             let Some(user) = &self.processes[id].shared else { return };
             let seen = user.seen.get(&key).copied();
-            let result = match user.handle.value(&key) {
+            let result = match user.handle.value(&key).unwrap() {
                 Some(value) => self.explain_value(&key, &value, seen).map(Some),
                 None => self.explain_absence(seen),
             };
@@ -307,7 +307,7 @@ impl Run<'_> {
     pub(super) fn check_shared_table(&mut self, id: usize) {
         self.read_shared_changes(id);
         let Some(user) = &self.processes[id].shared else { return };
-        let listed = user.handle.list("");
+        let listed = user.handle.list("").unwrap();
         let difference = self.watch_problem(id, &user.table, &listed);
         let writes = listed.iter().filter_map(|entry| self.writes.get(number_of(&entry.value)?));
         let overdue_by = |slack| {
@@ -329,7 +329,7 @@ impl Run<'_> {
         let Some(user) = &mut self.processes[id].shared else { return };
         user.slow_table.catch_up();
         let Some(user) = &self.processes[id].shared else { return };
-        let listed = user.handle.list("");
+        let listed = user.handle.list("").unwrap();
         let difference = self.watch_problem(id, &user.slow_table, &listed);
         let difference = difference.map(|text| format!("a slow reader: {text}"));
         self.check(Rule::SharedWatchMatchesList, id, difference);

@@ -22,9 +22,10 @@ pub fn shared_keys(settings: &Settings) -> Outcome<Value> {
     let mut keys: VecDeque<String> = (0..settings.keys).map(|key| format!("key-{key}")).collect();
     measure(settings, || {
         keys.rotate_left(1);
-        let previous = tables[0].value(&keys[0]);
+        let previous = tables[0].value(&keys[0])?;
+        let has_arrived = |table: &SharedKeys| table.value(&keys[0]).is_ok_and(|it| it == previous);
         let deadline = Instant::now() + TIMEOUT;
-        while tables.iter().any(|table| table.value(&keys[0]) != previous) {
+        while !tables.iter().all(has_arrived) {
             if Instant::now() > deadline {
                 return Err("a write has not arrived".into());
             }

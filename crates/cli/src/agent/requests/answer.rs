@@ -348,7 +348,7 @@ pub fn health(agent: &Agent) -> Reply {
     let name = agent.node.name();
     let cluster = agent.node.cluster();
     let duplicate = agent.node.member(peer).is_some_and(|own| own.duplicate);
-    let ready = health.is_ready();
+    let ready = health.is_participating();
     let restoring = agent.is_restoring();
     let overdue = !ready && agent.node.is_join_overdue();
     Reply::Health {

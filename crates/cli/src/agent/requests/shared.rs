@@ -356,7 +356,7 @@ fn written(write: &SharedWrite) -> Reply {
 
 /// The lifetime of the value that a write is about to replace. Only the log needs it.
 fn logged_lifetime(agent: &Agent, key: &str) -> Lifetime {
-    let entry = agent.write_log.as_ref().and_then(|_| agent.shared.entry(key));
+    let entry = agent.write_log.as_ref().and_then(|_| agent.shared.entry_so_far(key));
     if entry.is_some_and(|entry| entry.ttl.is_none()) {
         Lifetime::Lasting
     } else {
@@ -450,7 +450,7 @@ impl Operation {
             Operation::Get { key } => {
                 let missing =
                     || ReplyError::new("not_found", format!("there is no shared key `{key}`"));
-                Progress::Done(Reply::SharedEntry(shared.entry(&key).ok_or_else(missing)?))
+                Progress::Done(Reply::SharedEntry(shared.entry_so_far(&key).ok_or_else(missing)?))
             }
             Operation::History { key } => {
                 Progress::Done(shared.history(&key).ok_or(Error::Stopped)?.into())
@@ -459,7 +459,7 @@ impl Operation {
                 Progress::Done(shared.lost_writes(&prefix).ok_or(Error::Stopped)?.into())
             }
             Operation::Export { prefix, is_backup } => {
-                let mut entries = shared.snapshot(&prefix);
+                let mut entries = shared.snapshot_so_far(&prefix);
                 entries.retain(|key| !(is_backup && is_route(key)));
                 // A node that has stopped no longer receives changes.
                 agent.node.ensure_running()?;
@@ -470,7 +470,7 @@ impl Operation {
                 Progress::Done(Reply::Exported { entries: Exported(entries) })
             }
             Operation::List { prefix } => {
-                Progress::Done(Reply::SharedEntries { entries: shared.snapshot(&prefix) })
+                Progress::Done(Reply::SharedEntries { entries: shared.snapshot_so_far(&prefix) })
             }
             Operation::Publish { topic, value } => {
                 topic.publish_timeout(value, Duration::ZERO)?;

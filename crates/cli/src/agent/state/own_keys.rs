@@ -130,7 +130,7 @@ impl OwnKeys {
 
     /// Withdraws or restores the announced services, if the agent's drain has begun or ended.
     pub fn review_drain(&mut self) {
-        if self.duty != Duty::Unknown || self.node.health().is_ready() {
+        if self.duty != Duty::Unknown || self.node.health().is_participating() {
             self.decide_duty();
         }
     }

@@ -56,7 +56,7 @@ impl Past {
 
 impl Process {
     pub(super) fn write_missing_default(&self) {
-        if self.shared().value(SETTING).is_none() {
+        if self.shared().value(SETTING).unwrap().is_none() {
             self.shared().set(SETTING, "default").expect("the node is ready");
         }
     }
@@ -123,7 +123,7 @@ impl Cluster {
 
     /// Checks the table that a newcomer has received.
     pub(super) fn audit(&mut self, id: usize) {
-        let value = self.processes[&id].shared().value(SETTING);
+        let value = self.processes[&id].shared().value(SETTING).unwrap();
         let is_intact = value.as_ref().is_some_and(|value| value.as_str() == Some(CHOSEN));
         let problem = format!("process {id} reads {SETTING} as {value:?}");
         self.check(Rule::DefaultsReplaceNothing, (!is_intact).then_some(problem));

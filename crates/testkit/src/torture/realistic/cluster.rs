@@ -307,7 +307,7 @@ impl Cluster {
             self.sim.engine().run_for(TICK)?;
             let now = self.now();
             for process in self.processes.values_mut() {
-                if process.ready.is_none() && process.node.health().is_ready() {
+                if process.ready.is_none() && process.node.health().is_participating() {
                     process.ready = Some(now);
                     if self.writes_defaults && process.uses_shared_keys {
                         process.write_missing_default();

@@ -154,7 +154,11 @@ impl Cluster {
     /// The index of the write that a process reads, for each key in the history.
     fn reads(&self, id: usize) -> Vec<Option<usize>> {
         let shared = self.processes[&id].shared();
-        self.history.0.keys().map(|key| number_of(&shared.value(&name_of(*key))?)).collect()
+        self.history
+            .0
+            .keys()
+            .map(|key| number_of(&shared.value(&name_of(*key)).unwrap()?))
+            .collect()
     }
 }
 

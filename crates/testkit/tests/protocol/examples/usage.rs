@@ -132,7 +132,7 @@ fn limit_holds_across_the_members_until_the_next_window() {
 #[test]
 fn keys_stay_bounded_as_members_and_clients_come_and_go() {
     each_cluster(u64::MAX, 10, |cluster| {
-        let keys = |it: &Cluster| it.members[0].0.shared().list("").len();
+        let keys = |it: &Cluster| it.members[0].0.shared().list("").unwrap().len();
         for round in 0..10 {
             cluster.clients = round * 32..(round + 1) * 32;
             cluster.run_for(secs(10), 2);

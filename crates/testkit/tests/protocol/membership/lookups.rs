@@ -76,7 +76,7 @@ fn cluster_outlives_all_of_its_first_hosts() {
             inventory.list(&[new - 2, new - 1, new]);
             nodes.push(sim.start(inventory.node(new)).unwrap());
             nodes[2].wait_joined(secs(10)).unwrap();
-            assert!(nodes[2].shared().value("mode").is_some());
+            assert!(nodes[2].shared().value("mode").unwrap().is_some());
         }
     });
 }
@@ -93,7 +93,7 @@ fn only_seed_is_found_even_if_it_starts_as_soon_as_it_is_listed() {
         inventory.list(&[2]);
         let seed = sim.start(inventory.node(2)).unwrap();
         seed.wait_joined(secs(20)).unwrap();
-        assert!(seed.shared().value("mode").is_some(), "after {delay} s");
+        assert!(seed.shared().value("mode").unwrap().is_some(), "after {delay} s");
     }
 }
 
@@ -137,7 +137,7 @@ fn only_seed_is_found_despite_a_slow_lookup() {
             sim.run_for(ms(2_999));
             inventory.list(&[2]);
             seed.wait_joined(secs(20)).unwrap();
-            assert!(seed.shared().value("mode").is_some(), "{interval:?} {phase}");
+            assert!(seed.shared().value("mode").unwrap().is_some(), "{interval:?} {phase}");
         }
     }
 }
@@ -163,7 +163,7 @@ fn only_seed_is_found_although_its_own_lookup_is_quicker() {
         sim.run_for(ms(2_998));
         inventory.list(&[2]);
         seed.wait_joined(secs(20)).unwrap();
-        assert!(seed.shared().value("mode").is_some(), "{phase}");
+        assert!(seed.shared().value("mode").unwrap().is_some(), "{phase}");
     }
 }
 

@@ -48,7 +48,7 @@ fn loser_is_told_even_without_a_confirmation() {
     let sim = &checked_sim(1);
     let members = cluster_with_key(sim, 2);
     sim.cut_one_way(&addrs(&members[..1]), &addrs(&members[1..]));
-    let version = members[0].shared.entry(KEY).unwrap().version;
+    let version = members[0].shared.entry(KEY).unwrap().unwrap().version;
     let lost = members[0].shared.edit(KEY).if_version(&version).delete().unwrap();
     sim.run_for(ms(10));
     edit(sim, &members[1], "b", SetOptions::new());
@@ -143,7 +143,7 @@ fn cluster_with_key(sim: &Sim, size: u8) -> Vec<Member> {
 
 /// Replaces the version that a member has, and lets a moment pass.
 fn edit(sim: &Sim, member: &Member, value: &str, options: SetOptions) -> SharedWrite {
-    let version = member.shared.entry(KEY).unwrap().version;
+    let version = member.shared.entry(KEY).unwrap().unwrap().version;
     let write = member.shared.edit(KEY).if_version(&version).set_with(value, options).unwrap();
     sim.run_for(ms(10));
     write

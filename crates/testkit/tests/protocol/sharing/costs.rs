@@ -109,7 +109,7 @@ fn join_with_10_000_keys_costs_at_most_2_mb() {
     members.push(Member::start(sim, builder(10)));
     let bytes = traffic(sim, &nodes_of(&members), || {
         members[10].node.wait_joined(secs(1)).unwrap();
-        assert_eq!(members[10].shared.list("").len(), 10_000);
+        assert_eq!(members[10].shared.list("").unwrap().len(), 10_000);
     });
     println!("join: {} kB", bytes / 1_000);
     assert!(bytes <= 2_000_000);
@@ -144,7 +144,7 @@ fn host_that_has_missed_an_import_catches_up_in_a_few_round_trips() {
     sim.set_faults(round_trip(ms(80)));
     let returned = Member::start(sim, host());
     returned.node.wait_joined(secs(2)).unwrap();
-    assert_eq!(returned.shared.list(""), first.shared.list(""));
+    assert_eq!(returned.shared.list("").unwrap(), first.shared.list("").unwrap());
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn node_that_uses_neither_shared_keys_nor_topics_writes_nothing() {
     sim.run_for(secs(10));
     nodes[0].stop();
     sim.run_for(secs(20));
-    assert_eq!(users[1].shared.list("").len(), 20);
+    assert_eq!(users[1].shared.list("").unwrap().len(), 20);
     assert_eq!(count_messages(&subscription), 20);
     for node in &nodes[2..] {
         assert_eq!(version(node), initial_version);

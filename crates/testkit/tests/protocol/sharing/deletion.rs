@@ -84,7 +84,7 @@ fn shared_ttl_ends_on_time_although_the_writer_crashes_and_members_change() {
         }
         sim.run_for(deadline - sim.elapsed() - ms(500));
         assert_all_read(&members, "key", Some("brief"));
-        assert!(members[3].shared.entry("key").unwrap().ttl.unwrap() < secs(1));
+        assert!(members[3].shared.entry("key").unwrap().unwrap().ttl.unwrap() < secs(1));
         assert_eq!(changes(&watch), ["added key=brief"]);
         sim.run_for(secs(1));
         assert_all_read(&members, "key", None);
@@ -103,7 +103,7 @@ fn removed_keys_stay_gone_although_members_come_and_go() {
         members.push(Member::join(sim, builder(number)));
         members.remove(1).node.leave(TIMEOUT).unwrap();
         sim.run_for(GRACE / 4);
-        assert!(members.iter().all(|member| member.shared.list("").is_empty()));
+        assert!(members.iter().all(|member| member.shared.list("").unwrap().is_empty()));
     }
     for member in &members {
         assert_eq!(member.node.stats().shared_tombstones, KEYS);
@@ -175,7 +175,7 @@ fn members_agree_and_can_delete_after_concurrent_writes_beyond_the_limit() {
         }
     }
     sim.run_for(secs(5));
-    assert!(members.iter().all(|member| member.shared.list("").len() == 75));
+    assert!(members.iter().all(|member| member.shared.list("").unwrap().len() == 75));
     for (number, member) in members.iter().enumerate() {
         member.node.set("own", "there is still room").unwrap();
         for key in 0..25 {
@@ -183,7 +183,7 @@ fn members_agree_and_can_delete_after_concurrent_writes_beyond_the_limit() {
         }
     }
     sim.run_for(secs(90));
-    assert!(members.iter().all(|member| member.shared.list("").is_empty()));
+    assert!(members.iter().all(|member| member.shared.list("").unwrap().is_empty()));
 }
 
 #[test]

@@ -178,7 +178,7 @@ fn power_cut_during_a_save_loses_no_confirmed_write() {
             member.shared.set("other", round).unwrap().wait_replicated(ms(50)).unwrap_err();
             sim.cut_power(&member.node);
             member = alone(sim);
-            assert_eq!(member.shared.list("confirmed/").len(), round + 1);
+            assert_eq!(member.shared.list("confirmed/").unwrap().len(), round + 1);
         }
     });
 }
@@ -297,7 +297,7 @@ fn deleted_snapshot_is_replaced_by_the_next_save() {
         sim.engine().files("0").clear();
         confirm(member.shared.set("mode", "fast"));
         sim.cut_power(&member.node);
-        assert_eq!(alone(sim).shared.list("").len(), 2);
+        assert_eq!(alone(sim).shared.list("").unwrap().len(), 2);
     });
 }
 
@@ -404,7 +404,7 @@ fn node_follows_a_clock_that_is_set_after_the_start() {
         let member = start_with_clock(sim, IN_1970);
         set_clock(sim);
         member.shared.set("mode", "fast").unwrap();
-        assert!(member.shared.entry("mode").unwrap().written > UNIX_EPOCH + ms(START_MS));
+        assert!(member.shared.entry("mode").unwrap().unwrap().written > UNIX_EPOCH + ms(START_MS));
     });
 }
 
@@ -493,6 +493,6 @@ fn set_with_ttl(member: &Member, key: &str, ttl: Duration) {
 /// Checks a TTL, allowing for the time that the nodes took to start.
 #[track_caller]
 fn assert_ttl(member: &Member, key: &str, expected: Duration) {
-    let ttl = member.shared.entry(key).unwrap().ttl.unwrap();
+    let ttl = member.shared.entry(key).unwrap().unwrap().ttl.unwrap();
     assert!(ttl <= expected && expected - ttl < secs(15), "{ttl:?} instead of {expected:?}");
 }

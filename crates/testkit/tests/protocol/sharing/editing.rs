@@ -11,7 +11,7 @@ use grapevine_testkit::{checked_sim, secs, unchecked_sim};
 use super::{Member, addrs, builder, cluster, converge, each_seed, set_and_delete, value_of_size};
 
 fn version(member: &Member, key: &str) -> String {
-    member.shared.entry(key).unwrap().version
+    member.shared.entry(key).unwrap().unwrap().version
 }
 
 fn ttl(seconds: u64) -> SetOptions {
@@ -53,7 +53,7 @@ fn version_is_the_same_everywhere_and_changes_with_every_write() {
         assert!(!versions.contains(&written));
         versions.push(written);
     }
-    assert_eq!(members[2].shared.entry("k").unwrap().note.as_deref(), Some("why"));
+    assert_eq!(members[2].shared.entry("k").unwrap().unwrap().note.as_deref(), Some("why"));
 }
 
 #[test]
@@ -88,12 +88,12 @@ fn write_whose_condition_fails_changes_nothing() {
     let first = version(&members[0], "k");
     assert_eq!(current_at_conflict(shared.edit("k").if_absent().set("b")), Some(first.clone()));
     shared.edit("k").if_version(&first).set("b").unwrap();
-    let before = shared.entry("k");
+    let before = shared.entry("k").unwrap();
     current_at_conflict(shared.edit("k").if_version(&first).set("c"));
     current_at_conflict(shared.edit("k").if_version(&first).delete());
     let refusal = shared.edit("k").note(&"é".repeat(65)).delete().unwrap_err();
     assert_eq!(refusal.code(), "note_too_long");
-    assert_eq!(shared.entry("k"), before);
+    assert_eq!(shared.entry("k").unwrap(), before);
 
     shared.edit("k").if_version(&version(&members[0], "k")).delete().unwrap();
     let brief = shared.edit("k").if_absent().set_with("d", ttl(1)).unwrap();

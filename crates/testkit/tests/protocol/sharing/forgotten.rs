@@ -85,7 +85,7 @@ fn only_an_operator_ends_the_wait() {
         returned.node.wait_joined(TIMEOUT).unwrap();
         let members = [stayed, returned];
         settle(sim, &members, 3);
-        assert_eq!(members[0].shared.entry("only").unwrap().version, version);
+        assert_eq!(members[0].shared.entry("only").unwrap().unwrap().version, version);
 
         sim.run_for(secs(2));
         cut_power(sim, &members);

@@ -42,7 +42,7 @@ fn power_cuts_and_failed_syncs_leave_exactly_the_confirmed_keys() {
         sim.cut_power(&member.node);
         sim.run_for(secs(rng.u64(1..100)));
         member = alone(sim);
-        let entries = member.shared.list("key/");
+        let entries = member.shared.list("key/").unwrap();
         let found = entries.iter().map(|it| (it.key.to_string(), it.decode::<String>().unwrap()));
         assert!(found.eq(confirmed.clone()), "in round {round}");
     }
@@ -59,7 +59,8 @@ fn ttl_counts_from_the_time_of_its_own_frame() {
     }
     sim.cut_power(&member.node);
     let member = Member::start(sim, host(0));
-    let ttls = ["first", "second"].map(|key| member.shared.entry(key).unwrap().ttl.unwrap());
+    let ttls =
+        ["first", "second"].map(|key| member.shared.entry(key).unwrap().unwrap().ttl.unwrap());
     assert_eq!(ttls.map(|ttl| ttl.as_secs_f64().round()), [900.0, 1_000.0]);
 }
 
@@ -107,7 +108,7 @@ fn space_and_writes_stay_bounded_while_keys_come_and_go() {
 fn deleting_a_few_large_values_frees_their_space() {
     let sim = &unchecked_sim(1);
     let member = with_log(sim, 20);
-    for entry in member.shared.list("large/") {
+    for entry in member.shared.list("large/").unwrap() {
         confirm(member.shared.delete(&entry.key));
     }
     assert!(space(sim) < 100_000, "{}", space(sim));

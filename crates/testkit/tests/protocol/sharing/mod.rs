@@ -58,7 +58,7 @@ impl Member {
     }
 
     fn get(&self, key: &str) -> Option<String> {
-        self.shared.value(key).map(|value| value.decode().unwrap())
+        self.shared.value(key).unwrap().map(|value| value.decode().unwrap())
     }
 }
 

@@ -17,7 +17,7 @@ fn any_member_sets_lists_and_deletes_shared_keys() {
     members[2].shared.set("other", "3").unwrap();
     sim.run_for(secs(1));
     let listed = |member: &Member| -> Vec<String> {
-        member.shared.list("config/").iter().map(|entry| entry.key.to_string()).collect()
+        member.shared.list("config/").unwrap().iter().map(|entry| entry.key.to_string()).collect()
     };
     for member in &members {
         assert_eq!(listed(member), ["config/a", "config/b"]);
@@ -167,13 +167,13 @@ fn member_reads_every_shared_key_as_soon_as_it_has_joined() {
         for number in 8..16 {
             sim.run_for(ms(400));
             let newcomer = Member::join(sim, builder(number));
-            assert_eq!(newcomer.shared.list("key/").len(), 40);
+            assert_eq!(newcomer.shared.list("key/").unwrap().len(), 40);
             newcomers.push(newcomer);
         }
 
         let plain = sim.start(builder(16)).unwrap();
         sim.run_for(secs(5));
-        assert_eq!(Member::new(plain).shared.list("key/").len(), 40, "on its first use");
+        assert_eq!(Member::new(plain).shared.list("key/").unwrap().len(), 40, "on its first use");
     });
 }
 
@@ -229,7 +229,7 @@ fn shared_value_can_be_as_large_as_any_value() {
     writer.node.leave(TIMEOUT).unwrap();
     sim.run_for(secs(10));
     for member in &members {
-        assert!(member.shared.value("key") == Some(value.clone()));
+        assert!(member.shared.value("key").unwrap() == Some(value.clone()));
     }
 }
 
@@ -240,12 +240,12 @@ fn entry_names_its_writer_and_the_time_on_that_members_clock() {
     let fast = Member::new(sim.start_with_clock(builder(1), DAY_MS).unwrap());
     fast.shared.set("key", "ahead").unwrap();
     sim.run_for(secs(1));
-    let ahead = first.shared.entry("key").unwrap();
+    let ahead = first.shared.entry("key").unwrap().unwrap();
     assert_eq!(ahead.writer, fast.node.name());
 
     first.shared.set("key", "now").unwrap();
     sim.run_for(secs(1));
-    let entry = fast.shared.entry("key").unwrap();
+    let entry = fast.shared.entry("key").unwrap().unwrap();
     assert_eq!(entry.writer, "first");
     let difference = ahead.written.duration_since(entry.written).unwrap();
     assert!(difference.abs_diff(secs(86_399)) < ms(5), "{difference:?}");
@@ -259,14 +259,14 @@ fn import_beyond_a_limit_changes_nothing() {
     let member = Member::join(sim, builder(0).limits(limits));
     import(&member, 10, 1);
     import(&member, 10, 2);
-    let before = member.shared.list("");
+    let before = member.shared.list("").unwrap();
     let with = |key: &str, size| {
         let entries = [("key/0", value_of_size(300), None), (key, value_of_size(size), None)];
         member.shared.import(entries).unwrap_err()
     };
     assert!(matches!(with("one more", 300), Error::SharedKeysFull { .. }));
     assert!(matches!(with(&"k".repeat(257), 300), Error::KeyTooLong { .. }));
-    assert_eq!(member.shared.list(""), before);
+    assert_eq!(member.shared.list("").unwrap(), before);
     // Another member may have had a higher limit.
     member.shared.import([("key/1", value_of_size(limits.value_bytes + 1), None)]).unwrap();
 }
@@ -289,6 +289,6 @@ fn longest_keys_and_names_get_through_the_smallest_datagrams_despite_loss() {
         }
         settle(sim, &members, 40);
         members.push(start(2));
-        assert_eq!(members[2].shared.list("").len(), 40);
+        assert_eq!(members[2].shared.list("").unwrap().len(), 40);
     });
 }

@@ -211,7 +211,7 @@ fn assert_nothing_is_lost(sim: &Sim, members: &[Member]) {
     sim.run_for(secs(15));
     let newcomer = Member::join(sim, builder(200).seed(members[0].node.addr()));
     for member in members.iter().chain([&newcomer]) {
-        assert_eq!(member.shared.list("key/").len(), 30, "at {}", member.node.addr());
+        assert_eq!(member.shared.list("key/").unwrap().len(), 30, "at {}", member.node.addr());
     }
 }
 
@@ -249,7 +249,7 @@ fn members_that_restart_together_are_ready_only_with_all_keys() {
             let are_ready = sim.run_until(TIMEOUT, || {
                 let mut ready =
                     members[batch.clone()].iter().filter(|it| it.node.health().is_ready());
-                assert!(ready.clone().all(|member| member.shared.list("").len() == 120));
+                assert!(ready.clone().all(|member| member.shared.list("").unwrap().len() == 120));
                 ready.nth(2).is_some()
             });
             assert!(are_ready);
@@ -332,7 +332,7 @@ fn restarts_during_a_join_do_not_make_it_end_without_some_keys() {
         let restarted = [0, 1, 2]
             .map(|number| Member::new(sim.start_with_clock(seeded(number), -60_000).unwrap()));
         restarted[0].node.wait_joined(TIMEOUT).unwrap();
-        assert_eq!(restarted[0].shared.list("").len(), 300, "seed {seed}");
+        assert_eq!(restarted[0].shared.list("").unwrap().len(), 300, "seed {seed}");
     }
 }
 
@@ -365,7 +365,7 @@ fn member_without_memory_for_the_shared_keys_says_so_and_confirms_nothing() {
 
     writer.shared.delete("key/0").unwrap();
     small.node.wait_joined(2 * TIMEOUT).unwrap();
-    assert_eq!(small.shared.list("").len(), 2);
+    assert_eq!(small.shared.list("").unwrap().len(), 2);
 }
 
 #[test]
@@ -383,7 +383,7 @@ fn join_goes_on_with_another_member_if_its_source_restarts() {
         let restarted = Member::start(sim, builder(0).bind(source.local_addr()).seed(addr(3)));
         for member in [newcomer, restarted] {
             member.node.wait_joined(TIMEOUT).unwrap();
-            assert_eq!(member.shared.list("").len(), 30);
+            assert_eq!(member.shared.list("").unwrap().len(), 30);
         }
     });
 }
@@ -400,7 +400,7 @@ fn last_holder_hands_over_other_members_writes_or_fails_to_leave() {
         sim.run_for(ms(500));
         let has_left = members[0].node.leave(timeout).is_ok();
         assert_eq!(has_left, timeout == TIMEOUT);
-        assert_eq!(has_left, newcomer.shared.list("").len() == 30);
+        assert_eq!(has_left, newcomer.shared.list("").unwrap().len() == 30);
     }
 }
 
@@ -419,7 +419,7 @@ fn restarted_seed_is_not_ready_with_a_part_of_the_table() {
         assert!(first.node.wait_joined(secs(20)).is_err());
         sim.heal();
         first.node.wait_joined(TIMEOUT).unwrap();
-        assert_eq!(first.shared.list("").len(), 30);
+        assert_eq!(first.shared.list("").unwrap().len(), 30);
     }
 }
 

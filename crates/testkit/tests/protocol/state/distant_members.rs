@@ -51,7 +51,7 @@ fn busy_sites_fetch_what_a_member_wrote_while_it_was_cut_off() {
         write_for(30);
         sim.heal();
         write_for(60);
-        assert!(tables.iter().all(|table| table.value("missed").is_some()), "seed {seed}");
+        assert!(tables.iter().all(|table| table.value("missed").unwrap().is_some()), "seed {seed}");
     }
 }
 

@@ -288,7 +288,7 @@ fn record_with_notes(release: &Path) {
     let node = sim.start(with_notes()).unwrap();
     sim.run_for(secs(10));
     let shared = node.shared();
-    let version_of = |key| shared.entry(key).unwrap().version;
+    let version_of = |key| shared.entry(key).unwrap().unwrap().version;
     shared.edit("edited").if_version(&version_of("edited")).note("bob").set("new").unwrap();
     shared.set("note_dropped", "new").unwrap();
     shared.edit("recreated").if_absent().set("new").unwrap();
@@ -377,7 +377,7 @@ fn remembered(sim: &Sim, directory: &str) -> Vec<String> {
 fn listing(sim: &Sim, node: &Node) -> String {
     sim.run_for(secs(LISTED_AT) - sim.elapsed());
     let mut text = String::new();
-    for entry in node.shared().list("") {
+    for entry in node.shared().list("").unwrap() {
         let written_ms = entry.written.duration_since(UNIX_EPOCH).unwrap().as_millis();
         let ttl = entry.ttl.map(|ttl| ttl.as_secs_f64().round());
         let hex: String = entry.value.as_msgpack().iter().map(|it| format!("{it:02x}")).collect();
@@ -390,7 +390,7 @@ fn listing(sim: &Sim, node: &Node) -> String {
 fn listing_with_notes(sim: &Sim, node: &Node) -> String {
     let lines = listing(sim, node);
     let mut text = String::new();
-    for (line, entry) in lines.lines().zip(node.shared().list("")) {
+    for (line, entry) in lines.lines().zip(node.shared().list("").unwrap()) {
         writeln!(text, "{line} {} {:?}", entry.version, entry.note).unwrap();
     }
     text

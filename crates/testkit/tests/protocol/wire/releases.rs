@@ -106,12 +106,12 @@ fn node_starts_from_a_released_data_directory() {
     node.wait_joined(secs(60)).unwrap();
     assert!(peer.member(node.addr()).is_some(), "it remembers its peer");
 
-    let keys: Vec<_> = shared.list("").iter().map(|entry| entry.key.to_string()).collect();
+    let keys: Vec<_> = shared.list("").unwrap().iter().map(|entry| entry.key.to_string()).collect();
     assert_eq!(keys, ["changed", "large", "lease"]);
-    assert_eq!(shared.value("changed").unwrap().as_str(), Some("new"));
-    assert_eq!(shared.value("large").unwrap().decode::<Vec<u32>>().unwrap(), large());
-    assert_eq!(shared.value("lease").unwrap().decode::<u8>().unwrap(), 1);
-    let ttl = shared.entry("lease").unwrap().ttl.unwrap();
+    assert_eq!(shared.value("changed").unwrap().unwrap().as_str(), Some("new"));
+    assert_eq!(shared.value("large").unwrap().unwrap().decode::<Vec<u32>>().unwrap(), large());
+    assert_eq!(shared.value("lease").unwrap().unwrap().decode::<u8>().unwrap(), 1);
+    let ttl = shared.entry("lease").unwrap().unwrap().ttl.unwrap();
     assert!(ttl.abs_diff(secs(3_000)) < secs(30), "{ttl:?}");
 }
 

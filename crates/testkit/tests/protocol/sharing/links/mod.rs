@@ -451,7 +451,7 @@ fn shared_leases_are_renewed_during_an_import() {
                 import(&members[writer], 6_000, 200);
             }
             sim.run_for(secs(10));
-            let held = members[reader].shared.list("lease/").len();
+            let held = members[reader].shared.list("lease/").unwrap().len();
             assert_eq!(held, count, "writer {writer}, {size} bytes, round {round}");
         }
     }
@@ -471,7 +471,10 @@ fn shared_lease_is_renewed_during_an_import_of_large_values() {
             import(&members[4], 200, 10_000);
         }
         sim.run_for(secs(1));
-        assert!(second < 5 || members[0].shared.value("worker").is_some(), "after {second} s");
+        assert!(
+            second < 5 || members[0].shared.value("worker").unwrap().is_some(),
+            "after {second} s"
+        );
     }
 }
 
@@ -484,7 +487,7 @@ fn flag_does_not_wait_for_an_import() {
         sim.run_for(secs(10));
         members[writer].shared.set("flag", "up").unwrap();
         sim.run_for(secs(3));
-        assert!(members[reader].shared.value("flag").is_some(), "writer {writer}");
+        assert!(members[reader].shared.value("flag").unwrap().is_some(), "writer {writer}");
     }
 }
 
