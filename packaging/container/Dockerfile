@@ -41,10 +41,11 @@ ENV GRAPEVINE_CONTROL=/run/grapevine/control.sock GRAPEVINE_DATA_DIR=/var/lib/gr
 # can't reach that address, for example behind a published port.
 ENV GRAPEVINE_BIND=0.0.0.0:9000
 EXPOSE 9000/udp
-# The container is healthy once the node has joined. In Docker Swarm, use tasks.SERVICE as the seed,
-# because the service's own name leads to a load balancer. Swarm only lists healthy containers in its
-# DNS, so also pass --no-healthcheck.
-HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["grapevine", "health"]
+# The container is healthy once the node has joined and holds its name. The retries outlast the
+# detection of a predecessor's crash. In Docker Swarm, use tasks.SERVICE as the seed, because the
+# service's own name leads to a load balancer. Swarm only lists healthy containers in its DNS, so
+# also pass --no-healthcheck.
+HEALTHCHECK --interval=10s --timeout=5s --start-period=30s --retries=12 CMD ["grapevine", "health"]
 # On SIGTERM the agent leaves the cluster. Docker kills it after 10 s, so if calls can take longer,
 # pass --stop-timeout 40.
 STOPSIGNAL SIGTERM

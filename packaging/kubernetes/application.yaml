@@ -61,9 +61,12 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 1800
+          # A pod that has moved fails this until its predecessor's crash is detected.
           livenessProbe:
             exec:
               command: [grapevine, health]
+            periodSeconds: 10
+            failureThreshold: 12
             timeoutSeconds: 5
           securityContext:
             allowPrivilegeEscalation: false

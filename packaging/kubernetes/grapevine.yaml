@@ -145,17 +145,21 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
             failureThreshold: 1800
-          # A pod is ready once it has received the cluster's state. /health needs no token.
+          # A pod is ready once it has received the cluster's state, and holds its name. /health
+          # needs no token.
           readinessProbe:
             httpGet:
               path: /health
               port: http
             periodSeconds: 2
-          # A node that has joined stays healthy, so this fails only if the agent hangs.
+          # This fails if the agent hangs, or while another member has its name. A pod that has moved
+          # only gets its name once its predecessor's crash is detected, so allow two minutes.
           livenessProbe:
             httpGet:
               path: /health
               port: http
+            periodSeconds: 10
+            failureThreshold: 12
             timeoutSeconds: 5
           # Request more memory if the maps are large, because every member holds all of them.
           resources:

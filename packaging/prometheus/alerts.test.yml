@@ -142,7 +142,7 @@ tests:
           - exp_labels: {severity: critical, instance: stuck}
             exp_annotations:
               summary: stuck is not ready
-              description: "It cannot finish joining, or its node has stopped. Check its log."
+              description: "It cannot finish joining, another member has its name, or its node has stopped. Check its log."
       - eval_time: 10m
         alertname: GrapevineKeepsRestarting
         exp_alerts:

@@ -64,7 +64,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is not ready"
-          description: "It cannot finish joining, or its node has stopped. Check its log."
+          description: "It cannot finish joining, another member has its name, or its node has stopped. Check its log."
       - alert: GrapevineNameConflict
         expr: increase(grapevine_name_conflicts_total[5m]) > 0
         labels: {severity: warning}

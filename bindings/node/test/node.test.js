@@ -37,6 +37,16 @@ for (const [kind, open] of Object.entries(KINDS)) {
       await assert.rejects(node.join('no:body', { timeout: 100 }), { code: 'config' })
     })
 
+    test('is not ready while another member has its name', async (t) => {
+      const holder = await start(t, { name: 'here' })
+      const node = await open(t)
+      await node.join([holder.addr], { timeout: TIMEOUT_MS })
+      await until('it is a duplicate', async () => (await node.health()) === 'duplicate')
+      assert.equal(await node.isReady(), false)
+      await holder.leave()
+      await until('the name is free', () => node.isReady())
+    })
+
     test('spreads owners over zones, and pings members', async (t) => {
       const { node } = await pair(t)
       await start(t, { name: 'far', zone: 'eu-b', 'service.prefer_zone': false, seed: node.addr })

@@ -124,6 +124,22 @@ def test_watch_and_events(node, other):
     assert (seen[2].key, seen[2].value, seen[2].name) == ("k", 2, "other")
 
 
+@pytest.mark.parametrize("kind", ["embedded", "attached"])
+def test_duplicate_is_ready_once_its_name_is_free(request, other, kind):
+    with Node(seed=other.addr, name="subject") as holder:
+        assert holder.wait_joined(LONG)
+        until(lambda: any(member.name == "subject" for member in other.members()))
+        if kind == "embedded":
+            node = Node(seed=other.addr, name="subject")
+        else:
+            node = attach(request.getfixturevalue("agent").control, LONG)
+        with node:
+            assert node.wait_joined(LONG)
+            assert (node.health(), node.is_ready()) == ("duplicate", False)
+            holder.leave(LONG)
+            until(node.is_ready)
+
+
 def test_reports(node):
     until(lambda: node.health() == "joined")
     assert node.is_ready() and node.stats()["datagrams_sent"] > 0

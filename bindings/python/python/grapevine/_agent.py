@@ -209,7 +209,8 @@ class Agent:
         if Phase.RUNNING < self._phase < Phase.CLOSED:
             return "leaving", False
         reply = self._ask(fields("health"))
-        return reply["health"], reply["ready"]
+        # The field `ready` only says that the agent has joined, which a duplicate has too.
+        return reply["health"], reply["ready"] and reply["health"] != "duplicate"
 
     def metrics(self) -> str:
         return str(self._ask(fields("metrics"))["metrics"])

@@ -259,7 +259,7 @@ pub enum Command {
     /// Print the agent's health, and exit with status 0 if it is ready.
     ///
     /// An agent is ready when its health is joined, alone or isolated. The exit status is 1 if it
-    /// is joining, leaving or not running.
+    /// is joining, leaving or not running, or is a duplicate because another member has its name.
     Health(ClientArgs),
     /// Print the agent's gossip and service counters.
     Stats(ClientArgs),

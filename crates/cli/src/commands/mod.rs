@@ -165,13 +165,21 @@ fn health(args: &ClientArgs) -> Result<(), Failure> {
     let mut client = Client::connect_unchecked(args.agent.control.as_deref())?;
     let reply = client.exchange("health", &[])?;
     let health = reply.json("health").map(plain_text).unwrap_or_default();
-    let is_unready = reply.get("ready") == false;
+    // The field `ready` only says that the agent has joined, which a duplicate has too.
+    let is_unready = reply.get("ready") == false || health == "duplicate";
     let printed = print(args, reply, refused, |_| vec![health.clone()]);
     if !is_unready {
         return printed;
     }
-    let advice = if health == "joining" { "; `grapevine wait-joined` shows why" } else { "" };
-    Err(Failure::Failed(format!("the agent is not ready, because it is {health}{advice}")))
+    let reason = match health.as_str() {
+        "joining" => "joining; `grapevine wait-joined` shows why",
+        "duplicate" => {
+            "a duplicate: another member is using its name; stop that member, or give the agent \
+             another --name"
+        }
+        other => other,
+    };
+    Err(Failure::Failed(format!("the agent is not ready, because it is {reason}")))
 }
 
 fn update(set: &[String], delete: Vec<String>, args: &ClientArgs) -> Result<(), Failure> {

@@ -48,6 +48,27 @@ fn health_is_in_the_status_and_the_body() {
 }
 
 #[test]
+fn duplicate_is_unhealthy_until_its_name_is_free() {
+    let holder = Agent::start_after(&["--name", "web"], without_keys);
+    holder.run(&["wait-joined"]).done();
+    let (duplicate, addr) = start(&["--name", "web", "--seed", &holder.peer]);
+    duplicate.run(&["wait-joined"]).done();
+
+    assert_eq!(json_of(addr, "/health")["health"], "duplicate");
+    assert_eq!(get(addr, "/health", "").0, 503);
+    let metrics = get(addr, "/metrics", "").1;
+    assert!(metrics.lines().any(|it| it.starts_with("grapevine_ready") && it.ends_with(" 0")));
+    let mut ended = duplicate.run(&["health"]);
+    assert_eq!(std::mem::take(&mut ended.out), b"duplicate\n");
+    assert!(ended.failed().contains("another member is using its name"));
+    assert_eq!(holder.run(&["health"]).done(), "joined\n");
+
+    holder.run(&["leave"]).done();
+    until("the name is free", || get(addr, "/health", "").0 == 200);
+    duplicate.run(&["health"]).done();
+}
+
+#[test]
 fn joining_agent_does_not_claim_that_a_member_is_unknown() {
     let (agent, addr) = start(&["--seed", "127.0.0.1:1"]);
     let (status, body) = get(addr, "/member?peer=web", "");

@@ -36,6 +36,7 @@ const SIGNS = { joining: '◐', alive: '●', failed: '✕', left: '○', suspec
 const HEALTH = {
   joined: 'joined', alone: 'alone: no other known members', joining: 'joining: waiting for the cluster state',
   isolated: 'isolated: cannot reach any other member', leaving: 'leaving',
+  duplicate: "duplicate: another member had this node's name first",
 };
 const ORDER = ['failed', 'joining', 'alive', 'left'];
 const MANY = 60;
@@ -49,7 +50,7 @@ export function drawHead({ cluster, health, members }, { absent, failing }) {
   const warnings = ['suspected', 'duplicate'].filter(name => labels.has(name));
   draw($('cluster'), cluster);
   $('cluster').dataset.title = `${cluster}: ${counted(members.length, 'member')}`;
-  draw($('health'), HEALTH[health] || health, members[0].duplicate && ", but another member had this node's name first");
+  draw($('health'), HEALTH[health] || health);
   const color = warnings.length ? 'warning' : 'good';
   $('health').className = ['joined', 'alone'].includes(health) ? color : 'bad';
   draw($('self'), `as ${members[0].name} sees it`);

@@ -235,6 +235,18 @@ fn command_warns_while_its_agent_is_a_duplicate() {
 }
 
 #[test]
+fn duplicate_counts_as_joined() {
+    let old = Host::running("web", None);
+    let new = Host::running("web", Some(&old));
+    old.connect().done(json!({"do": "set", "key": "k", "value": 1}));
+    says(&new.start(&["watch", "k", "--exec", "echo ran $((6 * 7)) >&2"]), "ran 42");
+
+    let health = new.connect().done(json!({"do": "health"}));
+    assert_eq!((&health["health"], &health["ready"]), (&json!("duplicate"), &json!(true)));
+    assert_eq!(health.get("overdue"), None);
+}
+
+#[test]
 #[ignore = "slow"]
 fn command_stops_although_its_agent_is_suspended() {
     let host = Host::running("web", None);

@@ -153,9 +153,14 @@ fn clone_takes_nothing_from_the_original_until_that_is_gone() {
         }
         assert!(story(&events).is_empty() && changes(&watch).is_empty());
         assert_eq!([1, 3, 0].map(|index| nodes[index].stats().name_conflicts), [1, 1, 0]);
+        assert_eq!([1, 3].map(|index| nodes[index].health().as_str()), ["joined", "duplicate"]);
+        assert!(!nodes[3].health().is_ready());
+        nodes[3].wait_joined(secs(0)).unwrap();
+        assert_eq!(nodes[3].shared().stale_reason(), None);
 
         nodes[1].leave(MINUTE).unwrap();
         sim.run_for(secs(1));
+        assert!(nodes[3].health().is_ready());
         assert_eq!(story(&events), ["peer_left m1", "peer_forgotten m1", "peer_alive m1"]);
         assert_eq!(changes(&watch), ["removed m1 10.0.0.2", "added m1 10.0.0.10"]);
     });
