@@ -32,6 +32,7 @@ const TOPICS: [(&str, &[&str]); 9] = [
             "cluster",
             "key_file",
             "default_key_file",
+            "key_from_stdin",
             "allow_*",
         ],
     ),

@@ -56,6 +56,14 @@ pub fn command(command: &str, control: Option<&Path>) -> Command {
     shell
 }
 
+/// Like [`command`], for the commands that an agent runs. They don't inherit its data directory,
+/// which only the agent can use, because a node inside them would refuse to start without one.
+pub fn command_of_agent(text: &str, control: Option<&Path>) -> Command {
+    let mut shell = command(text, control);
+    shell.env_remove("GRAPEVINE_DATA_DIR");
+    shell
+}
+
 /// Whether this process was started with a signal ignored. `false` if the system does not report
 /// it.
 pub fn is_ignored(signal: i32) -> bool {

@@ -37,6 +37,8 @@ const MAX_FILE_TOKENS: usize = 1 << 22;
 const MERGED: [&str; 3] = ["set", "serve", "client"];
 /// Settings that are common names for keys, and that leave nothing unprotected if they are missed.
 const COMMON_KEYS: [&str; 3] = ["name", "zone", "fallback"];
+/// The options that the file can't contain.
+const NOT_IN_FILE: [&str; 5] = ["config", "check", "stdio", "follow_parent", "key_from_stdin"];
 /// The options that can change while the agent runs.
 const RELOADED: [&str; 2] = ["set", "log"];
 /// The agent's own options that are logged at startup. The node and the service log theirs.
@@ -130,7 +132,7 @@ impl Configuration {
         }
         let args = AgentArgs::from_arg_matches(&matches).map_err(Failure::failed)?;
         let mut settings = args.settings.settings().map_err(|error| file.locate(error.into()))?;
-        if settings.key_file.is_none() {
+        if settings.key_file.is_none() && !args.key_from_stdin {
             settings.key_file = args.default_key_file.as_ref().map(KeyFile::new);
         }
         let raw = |id: &str| matches.get_raw(id).into_iter().flatten().map(Into::into).collect();
@@ -239,7 +241,7 @@ fn pattern_of(id: &str, text: &str) -> Option<Pattern> {
 fn options() -> Vec<String> {
     let command = AgentArgs::definition();
     let ids = command.get_arguments().map(|option| option.get_id().to_string());
-    ids.filter(|id| !["config", "check", "stdio", "follow_parent"].contains(&&**id)).collect()
+    ids.filter(|id| !NOT_IN_FILE.contains(&&**id)).collect()
 }
 
 impl Entry {

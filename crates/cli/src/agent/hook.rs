@@ -146,7 +146,7 @@ impl Hook {
         agent: &Agent,
         groups: &Groups,
     ) -> io::Result<Option<ExitStatus>> {
-        let mut command = shell::command(&self.command, agent.control.as_deref());
+        let mut command = shell::command_of_agent(&self.command, agent.control.as_deref());
         // Standard output may carry the line protocol.
         command.stdout(io::stderr());
         command.env("GRAPEVINE_EVENT", event.name());

@@ -46,6 +46,7 @@ use crate::lines::has_hung_up;
 use crate::logging;
 use crate::place;
 use crate::plain;
+use crate::private_options;
 use crate::protocol::{EventLine, line};
 use crate::shell::{Groups, is_ignored};
 use crate::variables;
@@ -128,7 +129,11 @@ fn run_with(configuration: &mut Configuration) -> Result<(), Failure> {
         settings.node.interval.clamp(*LEAVE_PATIENCE.start(), *LEAVE_PATIENCE.end());
     let http = services::http_settings(args)?;
     let mut config = settings.node.clone();
-    config.keyring = settings.key_file.as_ref().map(state::key_file::load).transpose()?;
+    config.keyring = if args.key_from_stdin {
+        Some(private_options::keyring()?)
+    } else {
+        settings.key_file.as_ref().map(state::key_file::load).transpose()?
+    };
     let mode = if args.check { Mode::Check } else { Mode::Start };
     if let Some(command) = &args.seed_command {
         config.seed_lookups.push(match mode {

@@ -64,7 +64,7 @@ impl SeedCommand {
 
     /// Returns the command's output.
     fn run(&self, deadline: Instant) -> Result<String, String> {
-        let mut command = shell::command(&self.text, None);
+        let mut command = shell::command_of_agent(&self.text, None);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let started =
             self.groups.start(command, "").map_err(|error| format!("it was not run: {error}"))?;

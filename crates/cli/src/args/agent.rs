@@ -26,6 +26,10 @@ pub struct AgentArgs {
     #[arg(long, env = "GRAPEVINE_DEFAULT_KEY_FILE", value_name = "FILE", value_parser = path())]
     #[arg(value_hint = ValueHint::FilePath)]
     pub default_key_file: Option<PathBuf>,
+    /// With --stdio, read the encryption key from a line of standard input, so that it needs no
+    /// file. Changes to the keys then last only until the agent stops.
+    #[arg(long, requires = "stdio", conflicts_with = "key_file")]
+    pub key_from_stdin: bool,
     /// A shell command that prints seeds, each as an IP address or HOST:PORT. It runs 15 to 20
     /// times a minute until the agent has joined, and about once a minute after that. Use the same
     /// command on every member.
@@ -95,7 +99,8 @@ pub struct AgentArgs {
     pub http_token_file: Option<PathBuf>,
     /// Answer matching calls with a shell command. It reads the message as JSON from standard
     /// input, and prints the result as a JSON object or array. Can be repeated; the environment
-    /// variable holds a single value.
+    /// variable holds a single value. Without an encryption key, every user of this host can join
+    /// the cluster and call the command, even on loopback.
     #[arg(long, env = "GRAPEVINE_SERVE", value_name = "PATTERN=COMMAND")]
     #[arg(value_parser = StringValueParser::new().map(|text| unix_lines(&text)))]
     pub serve: Vec<String>,

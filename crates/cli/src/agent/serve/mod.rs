@@ -149,7 +149,7 @@ impl Runner {
         message: &RawValue,
         number: u64,
     ) -> Result<Box<RawValue>, service::Failure> {
-        let mut command = shell::command(command, self.control.as_deref());
+        let mut command = shell::command_of_agent(command, self.control.as_deref());
         command
             .env("GRAPEVINE_PATTERN", pattern.to_string())
             .env("GRAPEVINE_CALL", number.to_string());
