@@ -3,18 +3,17 @@
 
 const { scrypt } = require('node:crypto')
 const { lookup } = require('node:dns/promises')
-const { rmSync, writeFileSync } = require('node:fs')
 const { isIPv6 } = require('node:net')
-const { join } = require('node:path')
 const { setTimeout: sleep } = require('node:timers/promises')
 const { promisify } = require('node:util')
 const { Agent } = require('./agent')
 const { refused } = require('./errors')
 const { LinkedMap } = require('./linked-map')
-const { findProgram, makeFolder } = require('./locate')
+const { findProgram } = require('./locate')
 const { Mirror } = require('./mirror')
 const { argumentsOf, environment, normalize } = require('./settings')
 const { spawnAgent } = require('./transport')
+const { checkVariables, isDeclined } = require('./unread-variables')
 const { Json, fitIntegers } = require('./values')
 const { Deadline } = require('./waiting')
 
@@ -33,16 +32,21 @@ const RESTART_DELAY_MS = 100
 const TICK_MS = 1000
 // The agent's refusal to admit other hosts, whose advice doesn't mention `presharedKey`.
 const NEEDS_KEY = /without an encryption key/
+// How an agent answers if it can only read keys from a file.
+const NEEDS_KEY_FILE = /unexpected argument '--key-from-stdin'/
+// How to pass each setting that a variable may ask for.
+const OPTION_NAMES = {
+  seed: 'seeds',
+  key_file: 'settings.key_file',
+  data_dir: 'settings.data_dir',
+  pin: 'settings.pin',
+}
 const HEARTBEAT = '__heartbeat__'
 // Every member has to derive the same key, so changing any of this splits running clusters.
 const SCRYPT = { salt: 'grapevine-cluster Gossiper', bytes: 32, cost: { N: 16384, r: 8, p: 1 } }
 
 /** For each port, the latest `stop`. Programs reuse a port without waiting for its callback. */
 const stops = new Map()
-const keyDirectories = new Set()
-process.on('exit', () => {
-  for (const directory of keyDirectories) removeKeyDirectory(directory)
-})
 
 class GossiperAgent {
   /** True from `start` until `stop` or a failure. */
@@ -152,19 +156,22 @@ class GossiperAgent {
     this.#firstSeeds ??= [...gossiper.seeds]
     const known = [...gossiper.seeds, ...gossiper.livePeers().slice(0, REMEMBERED_PEERS)]
     // A data directory remembers the peers, and would insist on seeds at the program's next start.
-    settings.seed = settings.data_dir ? this.#firstSeeds : [...new Set(known)]
+    const hasDataDir = Boolean(settings.data_dir) && !isDeclined('data_dir', settings.data_dir)
+    settings.seed = hasDataDir ? this.#firstSeeds : [...new Set(known)]
     // Only an empty list that was asked for overrides GRAPEVINE_SEED.
     if (!this.#options.seeds && settings.seed.length === 0) delete settings.seed
-    const args = argumentsOf(settings, gossiper)
-    const keyDirectory = await writeKey(gossiper.presharedKey)
-    if (keyDirectory) args.push(`--key-file=${join(keyDirectory, 'key')}`)
-    const transport = spawnAgent(findProgram(this.#options.program), args, environment())
+    const { presharedKey } = gossiper
+    const keys = presharedKey === undefined ? {} : { key_file: true }
+    checkVariables({ ...settings, ...keys }, OPTION_NAMES)
+    const args = argumentsOf(settings)
+    const key = await deriveKey(presharedKey)
+    const transport = spawnAgent(findProgram(this.#options.program), args, environment(), key)
     const agent = new Agent(transport, (event) => this.#take(agent, event))
-    if (keyDirectory) agent.ended.then(() => removeKeyDirectory(keyDirectory))
     try {
       this.#setIdentity(await agent.identity())
     } catch (error) {
       await agent.close()
+      if (NEEDS_KEY_FILE.test(error.message)) throw agentIsTooOld()
       throw NEEDS_KEY.test(error.message) ? keyIsMissing(settings.bind) : error
     }
     this.#attach(agent)
@@ -320,19 +327,16 @@ function keyIsMissing(address) {
   )
 }
 
-/** Derives the encryption key, and writes it to the file `key` in a new private directory. */
-async function writeKey(presharedKey) {
-  if (presharedKey === undefined) return undefined
-  const key = await promisify(scrypt)(presharedKey, SCRYPT.salt, SCRYPT.bytes, SCRYPT.cost)
-  const directory = makeFolder('grapevine-key-')
-  keyDirectories.add(directory)
-  writeFileSync(join(directory, 'key'), `${key.toString('base64')}\n`, { mode: 0o600 })
-  return directory
+function agentIsTooOld() {
+  const text = 'the Grapevine agent is too old for `presharedKey`; upgrade the agent'
+  return refused('no_agent', text, { cause: 'too_old' })
 }
 
-function removeKeyDirectory(directory) {
-  keyDirectories.delete(directory)
-  rmSync(directory, { recursive: true, force: true })
+/** Derives the encryption key, in the form that `grapevine keygen` prints. */
+async function deriveKey(presharedKey) {
+  if (presharedKey === undefined) return undefined
+  const key = await promisify(scrypt)(presharedKey, SCRYPT.salt, SCRYPT.bytes, SCRYPT.cost)
+  return key.toString('base64')
 }
 
 /** The original package accepts lone surrogates, but the agent doesn't, so they become U+FFFD. */

@@ -8,6 +8,7 @@ const { defaultControl, findProgram, givenControl, makeFolder } = require('./loc
 const { Node } = require('./node')
 const { argumentsOf, checkNoMore, environment, findUnknown, normalize } = require('./settings')
 const { connectAgent, spawnAgent } = require('./transport')
+const { checkVariables } = require('./unread-variables')
 
 const START_MS = 60_000
 const ATTACH_MS = 10_000
@@ -30,6 +31,7 @@ async function start(options = {}, ...extra) {
   signalOf({ signal })
   return traced(async () => {
     try {
+      checkVariables(settings)
       const own = { control, signal, capacity }
       return await spawnNode(findProgram(program), argumentsOf(settings), own)
     } catch (/** @type {any} */ error) {

@@ -40,13 +40,15 @@ process.on('exit', (status) => {
  * @param {string} program
  * @param {string[]} args
  * @param {NodeJS.ProcessEnv} env
+ * @param {string} [key] An encryption key, which only the agent's standard input gets to see.
  */
-function spawnAgent(program, args, env) {
+function spawnAgent(program, args, env, key) {
   let log = ''
   // Every user of the host can read a command line, and its length is limited.
   const isPrivate = args.some((argument) => PRIVATE_OPTION.test(argument))
   const visible = isPrivate ? ['--options-from-stdin'] : args
   const command = ['agent', '--stdio', '--follow-parent', ...visible]
+  if (key !== undefined) command.push('--key-from-stdin')
   reserveStandardStreams()
   const child = spawnOrFail(program, command, { env, stdio: 'pipe' })
   const ended = new Promise((resolve) => {
@@ -80,6 +82,7 @@ function spawnAgent(program, args, env) {
   for (const stream of [stdin, stdout, stderr]) stream.on('error', () => {})
   // As on a command line, a lone surrogate becomes U+FFFD.
   if (isPrivate) stdin.write(`${JSON.stringify(args.map((it) => it.toWellFormed()))}\n`)
+  if (key !== undefined) stdin.write(`${key}\n`)
   stderr.on('data', (chunk) => {
     log = (log + chunk).slice(-MAX_LOG_CHARS)
   })

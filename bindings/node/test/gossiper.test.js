@@ -3,9 +3,10 @@
 
 const assert = require('node:assert/strict')
 const { spawn } = require('node:child_process')
+const { scryptSync } = require('node:crypto')
 const { createSocket } = require('node:dgram')
 const { once } = require('node:events')
-const { existsSync, readFileSync, rmSync, statSync, writeFileSync } = require('node:fs')
+const { readFileSync, readdirSync, rmSync, writeFileSync } = require('node:fs')
 const { networkInterfaces } = require('node:os')
 const { join } = require('node:path')
 const { test } = require('node:test')
@@ -293,13 +294,43 @@ test('a pre-shared key encrypts, and is not visible to other users', async (t) =
   for (const stranger of strangers) assert.deepEqual(stranger.allPeers(), [])
   assert.throws(() => (owner.presharedKey = 'late'), /before start/)
 
-  const [, file] = /--key-file=(\S+)/.exec(read('args'))
+  const key = scryptSync(presharedKey, 'grapevine-cluster Gossiper', 32).toString('base64')
   const visible = read('args') + read('env') + inspect(owner)
-  for (const secret of [presharedKey, readFileSync(file, 'utf8').trim()])
-    assert(!visible.includes(secret))
-  assert.equal(statSync(file).mode & 0o077, 0)
-  await stop(owner)
-  assert(!existsSync(file))
+  for (const secret of [presharedKey, key]) assert(!visible.includes(secret))
+  assert.doesNotMatch(read('args'), /--key-file/)
+
+  const key_file = join(folder(), 'keys')
+  writeFileSync(key_file, key, { mode: 0o600 })
+  const withFile = await start(create(t, { seeds: options.seeds, settings: { key_file } }))
+  await untilValue(withFile, owner, 'a', 'b')
+})
+
+test('a pre-shared key is in no file, and reaches a restarted agent too', async (t) => {
+  const presharedKey = 'correct horse battery staple'
+  const { program, read, kill } = observedProgram()
+  const temporary = folder()
+  const { TMPDIR } = process.env
+  process.env.TMPDIR = temporary
+  t.after(() => (TMPDIR === undefined ? delete process.env.TMPDIR : (process.env.TMPDIR = TMPDIR)))
+  // A command moves the options to standard input, ahead of the key.
+  const settings = { on_event: 'true' }
+  const [reader, owner] = await cluster(t, { presharedKey }, { presharedKey, program, settings })
+  const first = read('pid')
+  kill()
+  await until('the agent is replaced', () => read('pid') !== first)
+  owner.setLocalState('a', 'b')
+  await untilValue(reader, owner, 'a', 'b')
+  assert.deepEqual(readdirSync(temporary), [])
+})
+
+test('a pre-shared key fails with an agent that only reads key files', async (t) => {
+  const program = join(folder(), 'agent')
+  const script = `#!/bin/sh
+    echo "error: unexpected argument '--key-from-stdin' found" >&2
+    exit 2`
+  writeFileSync(program, script, { mode: 0o755 })
+  const refusal = { code: 'no_agent', message: /upgrade the agent/ }
+  await assert.rejects(start(create(t, { presharedKey: 'secret', program })), refusal)
 })
 
 const addresses = Object.values(networkInterfaces()).flat()

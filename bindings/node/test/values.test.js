@@ -156,7 +156,7 @@ test('data cannot fill in a key that the pattern leaves undefined', async (t) =>
   assert.deepEqual(await node.act(pattern, { id: 7 }), [null])
   await assert.rejects(node.act(pattern, { user: 'admin' }), { code: 'invalid_message', message: /`user`/ })
   await assert.rejects(node.act(Object.assign(Object.create(pattern), { cmd: 'who' })), /plain/)
-  for (const pin of [undefined, '', []])
+  for (const pin of [undefined, '', [''], [undefined]])
     await assert.rejects(start(t, { listen: '127.0.0.1:0', pin }), /pin is empty/)
 })
 

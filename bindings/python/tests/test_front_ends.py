@@ -1,8 +1,12 @@
 """Runs the table tests/front_ends.json through Python, and through C if the library is found."""
 
+import base64
 import ctypes
 import json
 import os
+import pathlib
+import re
+from typing import Any
 
 import pytest
 from conftest import LONG, ROOT, code_of
@@ -20,6 +24,53 @@ def test_settings():
                 assert node["k"] == json.loads(row["value"]), row
         except Error as error:
             assert row["error"] in str(error), row
+
+
+def prepare_variable(
+    row: dict[str, Any], monkeypatch: pytest.MonkeyPatch, folder: pathlib.Path
+) -> dict[str, Any]:
+    """Sets the row's variable, and returns its settings."""
+    monkeypatch.setenv(row["variable"], row.get("text", "x"))
+    keys = folder / "keys"
+    keys.touch(0o600)
+    keys.write_text(base64.b64encode(os.urandom(32)).decode())
+    paths = {"KEYS": str(keys), "DIRECTORY": str(folder / "data")}
+    return {name: paths.get(str(it), it) for name, it in row.get("settings", {}).items()}
+
+
+def refusal_of(row: dict[str, Any]) -> str:
+    return f"{row['variable']} is set.*pass `{row['needs']}`.*unset the variable"
+
+
+@pytest.mark.parametrize("row", TABLE["variables"], ids=json.dumps)
+def test_variables(
+    row: dict[str, Any], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
+) -> None:
+    settings = prepare_variable(row, monkeypatch, tmp_path)
+    if "needs" in row:
+        with pytest.raises(Error, match=refusal_of(row)):
+            Node(**settings)
+    else:
+        Node(**settings).close()
+
+
+@pytest.mark.skipif("LD_LIBRARY_PATH" not in os.environ, reason="needs the C library")
+@pytest.mark.parametrize("row", TABLE["variables"], ids=json.dumps)
+def test_variables_in_c(
+    row: dict[str, Any], monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path
+) -> None:
+    c = ctypes.CDLL("libgrapevine.so.0")
+    c.gv_error.restype = ctypes.c_char_p
+    c.gv_start.restype = ctypes.c_void_p
+    settings = prepare_variable(row, monkeypatch, tmp_path)
+    texts = [str(text).encode() for pair in settings.items() for text in pair]
+    node = ctypes.c_void_p(c.gv_start((ctypes.c_char_p * (len(texts) + 1))(*texts)))
+    if "needs" in row:
+        assert not node
+        assert re.search(refusal_of(row), c.gv_error().decode())
+    else:
+        assert node, c.gv_error()
+        c.gv_close(node)
 
 
 def test_values_and_calls(node):

@@ -9,11 +9,9 @@ from conftest import LONG, code_of
 from grapevine import Error, Node, _link, attach
 
 
-def test_empty_security_settings_are_refused(monkeypatch):
-    for pin in None, "", [], [None], "role:":
+def test_empty_security_settings_are_refused():
+    for pin in None, "", [""], [None], "role:":
         assert code_of(Node, listen="127.0.0.1:0", pin=pin) == "config"
-    monkeypatch.setenv("GRAPEVINE_KEY_FILE", "")
-    assert code_of(Node) == "config"
 
 
 def test_pin_has_to_be_text():

@@ -14,6 +14,7 @@ mod filter;
 pub mod host;
 mod joining;
 mod json;
+mod unread_variables;
 pub mod settings;
 
 pub use filter::Filter;

@@ -23,9 +23,7 @@ use grapevine_cluster::{Builder, Config, Error, Value};
 use grapevine_service::{SERVICE, Service, ServiceBuilder, ServiceConfig, port_above};
 
 use crate::json::entry_from_text;
-
-/// How an application says that its list of seeds is empty on purpose.
-const NO_SEEDS: &str = "[]";
+use crate::unread_variables::{NONE, Passed, UnreadVariables};
 
 /// The settings of a node and its service.
 #[derive(Clone, Debug, Default)]
@@ -39,9 +37,8 @@ pub struct Settings {
     pub key_file: Option<KeyFile>,
     has_bind: bool,
     has_blank_seed: bool,
-    is_for_application: bool,
-    needs_keys: bool,
-    needs_seeds: bool,
+    /// Only a node inside an application has these.
+    unread: Option<UnreadVariables>,
 }
 
 impl Settings {
@@ -52,20 +49,15 @@ impl Settings {
 
     /// The defaults for a node inside an application, which doesn't read the environment.
     ///
-    /// If `GRAPEVINE_KEY_FILE` or `GRAPEVINE_SEED` is set, the operator expects encryption or a
-    /// cluster, so [`start`](Settings::start) then insists on keys or seeds. To start alone anyway,
-    /// set `seed` to `[]`.
+    /// If a `GRAPEVINE_` variable names or resembles `seed`, `key_file`, `data_dir` or, for a node
+    /// that listens, `pin`, then [`start`](Settings::start) insists on that setting. To go without
+    /// `seed`, `data_dir` or `pin` anyway, set it to `[]`.
     pub fn for_application() -> Settings {
-        Settings::with_variables(|name| std::env::var_os(name))
+        Settings::with_variables(std::env::vars_os())
     }
 
-    fn with_variables(variable: impl Fn(&str) -> Option<OsString>) -> Settings {
-        Settings {
-            is_for_application: true,
-            needs_keys: variable("GRAPEVINE_KEY_FILE").is_some(),
-            needs_seeds: variable("GRAPEVINE_SEED").is_some_and(|seeds| !seeds.is_empty()),
-            ..Settings::default()
-        }
+    fn with_variables(variables: impl Iterator<Item = (OsString, OsString)>) -> Settings {
+        Settings { unread: Some(UnreadVariables::among(variables)), ..Settings::default() }
     }
 
     /// Changes a setting, or appends to it if it is a list. An empty `text` is ignored, because
@@ -77,6 +69,12 @@ impl Settings {
     /// Returns [`Error::UnknownSetting`] if there is no such setting, or [`Error::Config`] if
     /// `text` can't be parsed.
     pub fn set(&mut self, name: &str, text: &str) -> Result<(), Error> {
+        if text == NONE
+            && let Some(unread) = &mut self.unread
+            && unread.decline(name)
+        {
+            return Ok(());
+        }
         if let Ok(field) = Field::named(SERVICE, name) {
             let is_blank = field.setting.is_blank(text)?;
             return if is_blank { Ok(()) } else { field.set(&mut self.service, text) };
@@ -88,7 +86,6 @@ impl Settings {
         }
         match name {
             "key_file" => self.key_file = Some(KeyFile::new(text)),
-            "seed" if self.is_for_application && text == NO_SEEDS => self.needs_seeds = false,
             "set" => {
                 let (key, value) =
                     initial_entry(text).map_err(|problem| field.setting.invalid(&problem))?;
@@ -133,21 +130,16 @@ impl Settings {
     ///
     /// # Errors
     /// Returns any error from [`Settings::complete`], [`KeyFile::load`] or
-    /// [`ServiceBuilder::start`]. Returns [`Error::Config`] if encryption keys or seeds are missing,
-    /// although [`Settings::for_application`] has found that they are expected.
+    /// [`ServiceBuilder::start`]. Returns [`Error::Config`] if a setting is missing, although
+    /// [`Settings::for_application`] has found a variable that asks for it.
     pub fn start(self) -> Result<Service, Error> {
-        let Settings { node, service, key_file, needs_keys, needs_seeds, .. } = self.complete()?;
-        if needs_keys && key_file.is_none() && node.keyring.is_none() {
-            let problem = "GRAPEVINE_KEY_FILE is set, but this node doesn't read it; pass its \
-                           value as this setting, or unset it to run without encryption";
-            return Err(Error::config("key_file", problem.to_owned()));
-        }
-        if needs_seeds && node.seeds.is_empty() {
-            let problem = format!(
-                "GRAPEVINE_SEED is set, but this node doesn't read it; pass each of its addresses \
-                 as this setting, or set this to {NO_SEEDS} to start a new cluster"
-            );
-            return Err(Error::config("seed", problem));
+        let Settings { node, service, key_file, unread, .. } = self.complete()?;
+        if let Some(unread) = unread {
+            unread.check(&Passed {
+                node: &node,
+                service: &service,
+                key_file: key_file.as_ref(),
+            })?;
         }
         let mut gossip = Builder::from(node);
         if let Some(file) = key_file {
@@ -182,8 +174,8 @@ mod tests {
     use super::*;
 
     fn start_application(variable: &str, seeds: &[&str]) -> Result<Service, Error> {
-        let mut settings =
-            Settings::with_variables(|name| (name == "GRAPEVINE_SEED").then(|| variable.into()));
+        let variables = [("GRAPEVINE_SEED".into(), variable.into())];
+        let mut settings = Settings::with_variables(variables.into_iter());
         for seed in seeds {
             settings.set("seed", seed)?;
         }
@@ -202,10 +194,10 @@ mod tests {
 
     #[test]
     fn only_an_application_can_declare_an_empty_list_of_seeds() {
-        let alone = start_application("127.0.0.1:1", &[NO_SEEDS]).unwrap();
+        let alone = start_application("127.0.0.1:1", &[NONE]).unwrap();
         alone.wait_joined(std::time::Duration::from_secs(10)).unwrap();
         let mut of_agent = Settings::default();
-        of_agent.set("seed", NO_SEEDS).unwrap();
+        of_agent.set("seed", NONE).unwrap();
         assert!(of_agent.complete().is_err());
     }
 

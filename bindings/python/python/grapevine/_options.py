@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypedDict, Union
+from typing import TYPE_CHECKING, Any, NoReturn, TypedDict, Union
 
 if TYPE_CHECKING:
     from ._serving import Call
@@ -19,6 +19,9 @@ class Settings(TypedDict, total=False):
     """The settings for `Node`; see `grapevine agent --help`.
 
     None selects a setting's default, except for `key_file` and `pin`, where it is an error.
+
+    If a `GRAPEVINE_` variable asks for `seed`, `key_file`, `data_dir` or `pin`, you must pass that
+    setting. To go without `seed`, `data_dir` or `pin` anyway, pass `[]`.
     """
 
     name: str | None
@@ -27,7 +30,7 @@ class Settings(TypedDict, total=False):
     advertise: str | None
     interface: str | None
     seed: Texts
-    data_dir: File
+    data_dir: File | list[NoReturn]
     cluster: str | None
     key_file: str | os.PathLike[str]
     allow_plaintext: bool | None
