@@ -205,7 +205,9 @@ void gv_free(void *result);
  * `settings` is a NULL-terminated array of alternating names and values, or NULL for the defaults.
  * Repeat a name to give it several values. See docs/reference/SETTINGS.md.
  *
- * It doesn't read GRAPEVINE_SEED, so if that is set, pass a seed, or "seed", "[]" to start alone.
+ * It doesn't read these settings from the environment, so it fails if a GRAPEVINE_ variable asks for
+ * a seed, key_file, data_dir or pin that you haven't passed. To go without a seed, data_dir or pin
+ * anyway, give it the value "[]".
  */
 gv_node *gv_start(const char *const *settings);
 
