@@ -302,7 +302,7 @@ gv_line *gv_next_line(gv_log *log, int timeout);
 
 void gv_end_log(gv_log *log);
 
-/* Returns 1 from when the node has received the cluster's state until it leaves, otherwise 0. */
+/* Returns 1 if the node has joined, holds its name, and hasn't started leaving, otherwise 0. */
 int gv_is_ready(gv_node *node);
 
 /* Returns the node's health as a single word. See docs/operations/MONITORING.md. */
