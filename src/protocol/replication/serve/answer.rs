@@ -72,6 +72,14 @@ impl Answer {
         self.next_deadline().is_some_and(|due| due <= now + PACING_SLACK)
     }
 
+    /// Whether it is about a value or a page that fits in one datagram.
+    pub(super) fn has_single_piece(&self) -> bool {
+        match &self.rest {
+            Rest::Entries { .. } => false,
+            Rest::Pieces { entry, .. } => entry.content.size() <= self.datagrams.room,
+        }
+    }
+
     /// Sends the next datagram.
     pub(super) fn send(&mut self, cx: &mut Context, snapshots: &Snapshots) {
         match &mut self.rest {

@@ -261,7 +261,13 @@ impl Server {
             let before = cx.stats.bytes_sent;
             answer.send(cx, &self.snapshots);
             let bytes = cx.stats.bytes_sent - before;
-            self.reservations.extend(cx, request.claim());
+            // A member on a lazy link pulls every write. Such a trickle leaves the link free, but
+            // would keep the other members from all shared keys for as long as the writes go on.
+            let is_trickle =
+                matches!(request.wanted, Wanted::Page { .. }) && answer.has_single_piece();
+            if !is_trickle {
+                self.reservations.extend(cx, request.claim());
+            }
             if !request.limit.is_exempt {
                 self.budget.spend_on_answer(bytes);
             }

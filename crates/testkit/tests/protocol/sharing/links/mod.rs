@@ -5,6 +5,7 @@
 mod crowded;
 mod fast;
 mod joining;
+mod trickles;
 
 use grapevine_cluster::sim::{Faults, Link, Scope};
 use grapevine_cluster::{Config, Delivery, SetOptions, Subscription, Topic};
