@@ -202,7 +202,7 @@ tests:
           - exp_labels: {severity: critical, instance: a}
             exp_annotations:
               summary: a is withholding 2 shared key(s)
-              description: "It has missed deletions that the cluster has forgotten, and is not ready until you decide. On that host, list the keys with `grapevine shared withheld`, then add `keep KEY` or `drop KEY`. Without an agent there, set or delete each key that its log names on another member."
+              description: "It has missed deletions that the cluster has forgotten, so it runs without these saved keys until you decide. On that host, list the keys with `grapevine shared withheld`, then add `keep KEY` or `drop KEY`. Without an agent there, set or delete each key that its log names on any member."
       - eval_time: 3m
         alertname: GrapevineSharedKeysWithheld
   - name: patterns that stay unrecorded, and one that only waits for its record

@@ -91,7 +91,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is withholding {{ $value }} shared key(s)"
-          description: "It has missed deletions that the cluster has forgotten, and is not ready until you decide. On that host, list the keys with `grapevine shared withheld`, then add `keep KEY` or `drop KEY`. Without an agent there, set or delete each key that its log names on another member."
+          description: "It has missed deletions that the cluster has forgotten, so it runs without these saved keys until you decide. On that host, list the keys with `grapevine shared withheld`, then add `keep KEY` or `drop KEY`. Without an agent there, set or delete each key that its log names on any member."
       - alert: GrapevineMembersDisagree
         # Compare over at least two scrapes, because membership can change between one member's
         # scrape and the next member's. The `and` leaves out members that have gone since. The

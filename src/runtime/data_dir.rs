@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::error::Error;
 #[cfg(unix)]
 use crate::process::Unshared;
-use crate::protocol::saving::{Disk, Durability, IN_USE, PEERS, Saved, TABLE, explain};
+use crate::protocol::saving::{Disk, Durability, IN_USE, PEERS, Saved, TABLE, WITHHELD, explain};
 
 /// An empty file that stays in the directory, so that it can be locked even if the disk is full.
 pub const LOCK: &str = "lock";
@@ -47,7 +47,7 @@ impl DataDir {
         #[cfg(unix)]
         let lock = Unshared::new(lock);
         let mut directory = DataDir { path: path.to_owned(), lock, versions: Vec::new() };
-        for name in [PEERS, TABLE] {
+        for name in [PEERS, TABLE, WITHHELD] {
             // A file may be missing, and loading reports any other problem.
             let _ = directory.note_version(name);
         }

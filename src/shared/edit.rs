@@ -64,6 +64,9 @@ impl<'a> SharedEdit<'a> {
 
     /// Writes only if the key doesn't exist, which includes having been deleted or having expired.
     /// This replaces any other condition.
+    ///
+    /// If this node is [withholding](SharedKeys::withheld) the key, the write fails with
+    /// [`Error::Withheld`].
     pub fn if_absent(mut self) -> Self {
         self.terms.condition = Some(Condition::Absent);
         self

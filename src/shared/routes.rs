@@ -1,6 +1,8 @@
 //! The writes with which a service maintains its routes. Not public API.
 
+use crate::protocol::state::ROUTES_PREFIX;
 use crate::shared::edit::SharedEdit;
+use crate::shared::entry::SharedEntry;
 use crate::shared::keys::{Condition, SharedKeys};
 
 #[doc(hidden)]
@@ -12,12 +14,18 @@ impl SharedKeys {
         edit.terms.may_set_routes = true;
         edit
     }
+
+    /// Returns the routes among the [withheld](SharedKeys::withheld) keys. A watch of the routes
+    /// becomes readable whenever they change.
+    pub fn withheld_routes(&self) -> Vec<SharedEntry> {
+        self.withheld_under(ROUTES_PREFIX)
+    }
 }
 
 #[doc(hidden)]
 impl SharedEdit<'_> {
-    /// Writes only if this node has neither a value nor a tombstone for the key. This replaces any
-    /// other condition.
+    /// Writes only if this node has no value, tombstone or withheld value for the key. This
+    /// replaces any other condition.
     pub fn if_unknown(mut self) -> Self {
         self.terms.condition = Some(Condition::Unknown);
         self

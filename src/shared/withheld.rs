@@ -10,13 +10,17 @@ impl SharedKeys {
     ///
     /// A node that joins from its [data directory](crate::Builder::data_dir) after tens of thousands
     /// of deletions may have keys that the cluster lacks. Nobody can tell whether they were deleted
-    /// or never reached the others, so the node leaves them out of its table, and isn't ready until
-    /// each one is [kept](SharedKeys::keep_withheld), [dropped](SharedKeys::drop_withheld), or set
-    /// or deleted on another member. This call doesn't wait for the join.
+    /// or never reached the others, so the node leaves them out of its table until each one is
+    /// [kept](SharedKeys::keep_withheld), [dropped](SharedKeys::drop_withheld), or set or deleted on
+    /// any member. The node works as usual meanwhile. This call doesn't wait for the join.
     pub fn withheld(&self) -> Vec<SharedEntry> {
+        self.withheld_under("")
+    }
+
+    pub(super) fn withheld_under(&self, prefix: &str) -> Vec<SharedEntry> {
         let (records, now) = self.node.with_core(|core, now| (core.withheld().clone(), now));
-        let entries = records.iter().map(|(key, it)| SharedEntry::new(now, key.clone(), it));
-        entries.flatten().collect()
+        let matching = records.iter_from(prefix).take_while(|(key, _)| key.starts_with(prefix));
+        matching.filter_map(|(key, it)| SharedEntry::new(now, key.clone(), it)).collect()
     }
 
     /// Gives a [withheld](SharedKeys::withheld) key to the whole cluster, with its version and its

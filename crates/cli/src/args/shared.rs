@@ -108,7 +108,7 @@ pub enum SharedCommand {
     /// If the agent restarts, the command waits for it, and reports what has changed in the
     /// meantime. With --exec, it runs a command instead of printing.
     Watch(WatchArgs),
-    /// List, keep or drop the saved keys that stop this agent from becoming ready.
+    /// List, keep or drop the saved keys that this agent is withholding.
     ///
     /// After a long absence, an agent withholds the keys in its data directory that the cluster
     /// lacks, because they may have been deleted too long ago to remember.

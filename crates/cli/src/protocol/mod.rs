@@ -208,7 +208,7 @@ pub enum Reply {
     Exported {
         entries: shared::Exported,
     },
-    /// The keys that a joining agent withholds, in the form of an export.
+    /// The keys that an agent withholds, in the form of an export.
     Withheld {
         entries: Vec<shared::ExportedEntry>,
     },

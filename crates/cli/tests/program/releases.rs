@@ -141,7 +141,9 @@ fn data_directory_keeps_its_values_routes_and_withheld_keys() {
         let options = ["--cluster", "shop", "--data-dir", path, "--bind", &bind, "--seed", &bind];
         let agent = Agent::start(&options);
         let mut talk = agent.connect();
-        for (request, expected) in recorded_replies() {
+        for (request, mut expected) in recorded_replies() {
+            // Withheld keys kept that release from joining.
+            expected.as_object_mut().unwrap().remove("joining");
             talk.send(format!("{request}\n"));
             let reply = json::parse(talk.raw_line()).unwrap();
             let Some(recorded) = expected["entries"].as_array() else {
@@ -155,6 +157,10 @@ fn data_directory_keeps_its_values_routes_and_withheld_keys() {
             }
         }
         assert_eq!(agent.terminate().status, Some(0));
+        for (file, has_value) in [("shared-keys", false), ("shared-keys.withheld", true)] {
+            let bytes = fs::read(directory.path().join(file)).unwrap();
+            assert_eq!(String::from_utf8_lossy(&bytes).contains("only here"), has_value, "{file}");
+        }
     }
 }
 

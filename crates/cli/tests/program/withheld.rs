@@ -27,7 +27,7 @@ fn decision_has_to_name_a_withheld_key() {
 
 #[test]
 #[ignore = "slow"]
-fn host_is_not_ready_until_each_withheld_key_is_kept_or_dropped() {
+fn host_is_ready_before_each_withheld_key_is_kept_or_dropped() {
     let folders = [(); 2].map(|()| TempDir::new().unwrap());
     let [seed_options, options] =
         folders.each_ref().map(|it| ["--data-dir", it.path().to_str().unwrap()]);
@@ -58,12 +58,20 @@ fn host_is_not_ready_until_each_withheld_key_is_kept_or_dropped() {
     let backup = host.folder.path().join("withheld.json");
     fs::write(&backup, withheld(&["--json"]).done()).unwrap();
 
+    host.run(&["wait-joined"]).done();
+    talk.refused(
+        "withheld",
+        json!({"do": "shared_set", "key": "a", "value": 1, "if_absent": true}),
+    );
+    let file = folders[1].path().join("shared-keys.withheld");
+    fs::remove_file(&file).unwrap();
+    until("the file is written again", || file.exists());
+
     assert!(withheld(&["drop", "a", "typo"]).failed().contains("nothing was dropped"));
     assert_eq!(withheld(&["keep", "a", "b", "a"]).done(), "kept 2 of 4 withheld keys\n");
-    assert_eq!(talk.done(json!({"do": "health"}))["ready"], false);
+    assert_eq!(talk.done(json!({"do": "health"}))["ready"], true);
     let reply: Value = withheld(&["drop", "--all", "--json"]).done().parse().unwrap();
     assert_eq!(reply, json!({"ok": true, "dropped": 2, "withheld": 0}));
-    host.run(&["wait-joined"]).done();
     until("only the kept keys spread", || {
         keys(&seed) == ["a", "b", "common"] && keys(&host) == keys(&seed)
     });

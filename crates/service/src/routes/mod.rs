@@ -15,7 +15,7 @@ mod eviction;
 mod writing;
 mod importing;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use grapevine_cluster::support::ROUTES_PREFIX;
@@ -125,7 +125,27 @@ impl Routes {
 
     /// Catches up with the records in the table.
     pub(crate) fn read(&self) {
-        for change in self.watch.lock().try_iter() {
+        let watch = self.watch.lock();
+        // A record that moves between the table and the withheld keys must never seem to be in
+        // neither, so its new place is read before its old one is cleared.
+        let changes = Vec::from_iter(watch.try_iter());
+        let records = self.shared.withheld_routes().into_iter().filter_map(|it| Record::of(&it));
+        let withheld = BTreeMap::from_iter(records.map(|it| (it.slot(), it)));
+        let mut decided = self.state.lock().withheld.clone();
+        decided.retain(|slot, _| !withheld.contains_key(slot));
+        self.change(|state| state.add_withheld(withheld));
+        self.apply(changes);
+        if !decided.is_empty() {
+            self.apply(watch.try_iter());
+            self.change(|state| state.remove_withheld(decided.into_keys()));
+            drop(watch);
+            // That may have used up the news of another decision.
+            self.read();
+        }
+    }
+
+    fn apply(&self, changes: impl IntoIterator<Item = Change<SharedEntry>>) {
+        for change in changes {
             let key = &change.entry().key;
             let entry = (!matches!(change, Change::Removed(_))).then(|| change.entry());
             self.drains.apply(key, entry);

@@ -69,11 +69,18 @@ impl Pending {
         families.flat_map(|(_, ids)| ids).filter(move |(pattern, _)| pattern != action)
     }
 
-    /// Returns one pattern of each family that is waiting for records of this reach.
-    pub(super) fn unwritten(&self, reach: Reach) -> impl Iterator<Item = (&Family, &Pattern)> {
+    /// Returns one pattern of each family that is waiting for records of this reach, and that has
+    /// a pattern whose record can be written.
+    pub(super) fn unwritten(
+        &self,
+        reach: Reach,
+        is_writable: impl Fn(&Pattern) -> bool,
+    ) -> impl Iterator<Item = (&Family, &Pattern)> {
         let from_first = self.unwritten.range((reach, Family::default())..);
         let families = from_first.take_while(move |((own, _), _)| *own == reach);
-        families.filter_map(|((_, family), patterns)| Some((family, patterns.first()?)))
+        families.filter_map(move |((_, family), patterns)| {
+            Some((family, patterns.iter().find(|it| is_writable(it))?))
+        })
     }
 
     pub(super) fn unwritten_count(&self) -> usize {
@@ -114,6 +121,6 @@ mod tests {
         pending.remove(&"cmd:a,k0:0".parse().unwrap(), Reach::Cluster);
         assert!(pending.insert(need("cmd:a,other:1")).is_ok());
         assert_eq!(pending.unwritten_count(), MAX_PENDING);
-        assert_eq!(pending.unwritten(Reach::Cluster).count(), MAX_PENDING / QUOTA + 1);
+        assert_eq!(pending.unwritten(Reach::Cluster, |_| true).count(), MAX_PENDING / QUOTA + 1);
     }
 }

@@ -1,6 +1,6 @@
 //! Decides which patterns are expected, from the records and the actions that exist.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -23,6 +23,9 @@ pub(super) struct State {
     pub(super) departed: Departed,
     pub(super) meters: Arc<Meters>,
     pub(super) records: Records,
+    /// The records and retirements that this node keeps out of the table until an operator has
+    /// decided. Such a record protects its pattern here, but a retirement has no effect.
+    pub(super) withheld: BTreeMap<Slot, Record>,
     /// What is needed but not recorded.
     pub(super) pending: Pending,
     /// The actions that have become fallbacks while patterns were pending for their sake.
@@ -88,8 +91,25 @@ impl State {
         }
     }
 
+    pub(super) fn add_withheld(&mut self, records: BTreeMap<Slot, Record>) {
+        for (slot, record) in records {
+            if self.withheld.get(&slot) != Some(&record) {
+                self.changed.insert(record.pattern.clone());
+                self.withheld.insert(slot, record);
+            }
+        }
+    }
+
+    pub(super) fn remove_withheld(&mut self, slots: impl Iterator<Item = Slot>) {
+        for slot in slots {
+            self.withheld.remove(&slot);
+            self.changed.insert(slot.0);
+        }
+    }
+
     pub(super) fn rename(&mut self, name: String) {
         self.name = name;
+        self.changed.extend(self.withheld.values().map(|it| it.pattern.clone()));
         let for_members = self.records.iter().filter(|it| it.member.is_some());
         for pattern in Vec::from_iter(for_members.map(|it| it.pattern.clone())) {
             self.settle(pattern);
@@ -113,7 +133,8 @@ impl State {
     pub(super) fn next_pending(&self) -> Option<(Record, Option<Shortage>)> {
         let mut blocked = None;
         for reach in Reach::ALL {
-            for (family, pattern) in self.pending.unwritten(reach) {
+            let is_writable = |it: &Pattern| !self.withheld.contains_key(&self.slot(it, reach));
+            for (family, pattern) in self.pending.unwritten(reach, is_writable) {
                 let (pattern, member) = self.slot(pattern, reach);
                 let hides = family.hidden().cloned();
                 let record = Record { pattern, member, hides, retired: false };
@@ -139,6 +160,7 @@ impl State {
         self.census.has_provider(pattern)
             || self.departed.get(pattern).is_some()
             || self.records.of(pattern).next().is_some()
+            || self.withheld.values().any(|it| it.pattern == *pattern)
             || Reach::ALL.iter().any(|reach| self.pending.get(pattern, *reach).is_some())
     }
 
@@ -148,6 +170,7 @@ impl State {
             .provided()
             .chain(self.departed.patterns())
             .chain(self.records.iter().map(|it| &it.pattern))
+            .chain(self.withheld.values().map(|it| &it.pattern))
             .chain(self.pending.patterns())
             .collect()
     }
@@ -156,13 +179,20 @@ impl State {
         if self.is_retired(pattern) {
             return Expected::default();
         }
-        let is_pending = |reach| self.pending.get(pattern, reach).is_some();
-        let is_expected = |reach| is_pending(reach) || self.is_settled(pattern, reach);
+        let is_unrecorded = |reach| self.is_unrecorded(pattern, reach);
+        let is_expected = |reach| is_unrecorded(reach) || self.is_settled(pattern, reach);
         Expected {
             by_cluster: is_expected(Reach::Cluster),
             by_member: is_expected(Reach::Member),
-            is_unrecorded: is_pending(Reach::Cluster),
+            is_unrecorded: is_unrecorded(Reach::Cluster),
         }
+    }
+
+    /// Whether this member protects a pattern without a record that the others know of.
+    fn is_unrecorded(&self, pattern: &Pattern, reach: Reach) -> bool {
+        let withheld = self.withheld.get(&self.slot(pattern, reach));
+        let has_withheld_record = withheld.is_some_and(|it| !it.retired);
+        has_withheld_record || self.pending.get(pattern, reach).is_some()
     }
 
     fn slot(&self, pattern: &Pattern, reach: Reach) -> Slot {

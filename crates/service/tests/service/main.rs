@@ -57,4 +57,5 @@ mod stats;
 mod stopping;
 mod timeouts;
 mod to_all;
+mod withheld;
 mod zones;

@@ -161,7 +161,7 @@ pub enum Rule {
     /// A confirmed key that nobody has deleted survives restarts, partitions, merges and wrong
     /// clocks, even if deletions are forgotten meanwhile.
     UndeletedKeysSurvive,
-    /// A host that withholds keys names them, and becomes ready once an operator has decided.
+    /// A host that withholds keys becomes ready, and guards them until an operator has decided.
     WaitingHostsHaveAWayOut,
     /// A table that is kept from a watch of the shared keys equals `list`.
     SharedWatchMatchesList,

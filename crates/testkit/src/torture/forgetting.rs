@@ -9,7 +9,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use grapevine_cluster::internals::{Draws, Purpose, Violation};
 use grapevine_cluster::sim::Sim;
-use grapevine_cluster::{Builder, Config, Node, PeerAddr};
+use grapevine_cluster::{Builder, Config, Error, Node, PeerAddr};
 
 use crate::checker::Rule;
 use crate::nodes::{addr, is_whole};
@@ -26,7 +26,7 @@ const DAY_MS: i64 = 86_400_000;
 const TIMEOUT: Duration = secs(10);
 /// Longer than a tombstone needs to spread, after which it can be forgotten.
 const FORGETTING: Duration = secs(70);
-/// How often the operator looks at the hosts in the end, until they all have to be ready.
+/// How often the operator tries to merge the clusters in the end.
 const ROUNDS: usize = 10;
 
 struct Trial {
@@ -199,16 +199,18 @@ impl Trial {
         self.sim.run_for(TIMEOUT);
     }
 
-    /// Decides about the keys that a host's error names, like an operator who knows the truth.
+    /// Decides about the keys that a host withholds, like an operator who knows the truth.
     fn decide(&mut self, host: usize) {
         let Some(node) = self.hosts[host].node.clone() else { return };
         let shared = node.shared();
         let withheld = shared.withheld();
         let Some(first) = withheld.first() else { return };
-        let error = node.wait_joined(Duration::ZERO).err().map(|error| error.to_string());
-        let names_key = error.as_ref().is_some_and(|error| error.contains(&*first.key));
-        let problem = format!("it withholds {}, but its error is {error:?}", first.key);
-        self.check(Rule::WaitingHostsHaveAWayOut, host, (!names_key).then_some(problem));
+        if node.health().is_ready() {
+            let written = shared.edit(&first.key).if_absent().set("default").map(drop);
+            let is_refused = matches!(written, Err(Error::Withheld { .. }));
+            let problem = format!("it withholds {}, but `if_absent` gives {written:?}", first.key);
+            self.check(Rule::WaitingHostsHaveAWayOut, host, (!is_refused).then_some(problem));
+        }
         for entry in &withheld {
             let (operation, decided) = if self.confirmed.contains(&*entry.key) {
                 (Operation::KeepWithheld, shared.keep_withheld(&entry.key))
@@ -220,18 +222,18 @@ impl Trial {
         }
     }
 
-    /// Answers the hosts' questions and merges their clusters. Returns whether all are ready.
+    /// Merges the hosts' clusters, and then answers their questions. Returns whether all are ready.
     fn reunite(&mut self) -> bool {
         let nodes = Vec::from_iter(self.hosts.iter().filter_map(|host| host.node.clone()));
         for _ in 0..ROUNDS {
-            for host in 0..self.hosts.len() {
-                self.decide(host);
-            }
             if let Some(second_seed) = self.ready(1) {
                 let _ = second_seed.join([addr(0)], TIMEOUT);
             }
             if self.sim.run_until(3 * TIMEOUT, || is_whole(&nodes)) {
                 self.check(Rule::WaitingHostsHaveAWayOut, 0, None);
+                for host in 0..self.hosts.len() {
+                    self.decide(host);
+                }
                 return true;
             }
         }

@@ -1,13 +1,14 @@
 //! Keeps a node that joins from its data directory from bringing back keys whose deletions the
 //! cluster has forgotten.
 //!
-//! Nobody can tell such a key from one that the cluster has missed. So the node neither spreads nor
-//! deletes it, and doesn't become ready until an operator has decided.
+//! Nobody can tell such a key from one that the cluster has missed. So the node neither serves,
+//! spreads nor deletes it, but keeps it in a file of its own until an operator has decided.
 
+use crate::protocol::clock::YEAR_2020_MS;
 use crate::protocol::context::Context;
 use crate::protocol::logging::log_at;
 use crate::protocol::replication::shared::writes::store_news;
-use crate::protocol::state::{Records, SharedRecord};
+use crate::protocol::state::{Records, SharedRecord, is_route};
 use crate::protocol::wire::SharedItem;
 use crate::value::Key;
 
@@ -42,6 +43,12 @@ impl Check {
     }
 
     pub(super) fn confirm(&mut self, item: &SharedItem<'_>) {
+        // A record from a backup is backdated, so it may have been imported after the deletion.
+        let is_imported = is_route(item.key) && item.timestamp < YEAR_2020_MS * 1_000;
+        let beats_import = |own: &SharedRecord| own.stamp().timestamp > item.timestamp;
+        if is_imported && self.unconfirmed.get(item.key).is_some_and(beats_import) {
+            return;
+        }
         let own = self.unconfirmed.remove(item.key);
         self.is_same_table |= own.is_some_and(|(_, own)| item.is(&own));
     }
@@ -55,6 +62,7 @@ impl Check {
         if self.is_same_table {
             for (key, record) in self.unconfirmed.iter() {
                 withhold(cx, key, record);
+                cx.has_unsaved_withheld |= cx.withheld.get(key).is_some();
             }
         } else if !self.unconfirmed.is_empty() {
             log_at!(
@@ -90,19 +98,25 @@ pub(crate) fn decide(cx: &mut Context, key: &str, verdict: Verdict) -> bool {
             store_news(cx, &key, record, cx.me());
             "keeping"
         }
-        Verdict::Drop => "dropping",
+        Verdict::Drop => {
+            if is_route(&key) {
+                // Services go by withheld records too.
+                cx.note_shared_change(&key, &record);
+            }
+            "dropping"
+        }
     };
     log_at!(cx.out, Info, Replication, "{outcome} the withheld shared key {key:?}, as requested");
     true
 }
 
-/// Says why a node that is withholding these keys isn't ready.
+/// Says which keys are withheld, and how to decide about them.
 pub(crate) fn explain_withheld(withheld: &Records) -> String {
     format!(
         "this node is withholding saved shared keys that the cluster lacks, and may have deleted \
-         too long ago to remember: {}; list them with `grapevine shared withheld` on this host, \
-         and add `drop KEY` or `keep KEY` to decide; without an agent here, delete or set each key \
-         on another member",
+         too long ago to remember: {}; it neither serves nor spreads them until you decide, so list \
+         them with `grapevine shared withheld` on this host, and add `drop KEY` or `keep KEY`; \
+         without an agent here, delete or set each key on any member",
         name(withheld)
     )
 }

@@ -1,4 +1,4 @@
-//! Requests about withheld keys. They never wait for the join, which is waiting for them.
+//! Requests about withheld keys. They never wait for the join, which a failing disk can hold up.
 
 use serde::Deserialize;
 

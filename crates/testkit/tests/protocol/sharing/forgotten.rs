@@ -1,6 +1,8 @@
 //! Hosts that were off while the cluster deleted more keys than it remembers.
 
 use grapevine_cluster::internals::KEPT_DELETIONS;
+use grapevine_cluster::sim::DiskFaults;
+use grapevine_cluster::support::ROUTES_PREFIX;
 use grapevine_cluster::{Config, Error};
 use grapevine_testkit::{ms, unchecked_sim, with};
 
@@ -10,6 +12,7 @@ use super::*;
 const DAY: Duration = secs(86_400);
 /// How many deletions a [`forgetful`] node keeps.
 const KEPT: usize = 320;
+const WITHHELD: &str = "shared-keys.withheld";
 
 #[test]
 fn keys_that_a_busy_seed_has_never_had_survive() {
@@ -51,7 +54,7 @@ fn returning_host_withholds_a_key_that_may_have_been_deleted() {
     set_and_delete(&stayed, "job", KEPT_DELETIONS, None);
     sim.run_for(GRACE);
     let returned = Member::start(sim, host(0).seed(addr(0)).seed(addr(1)));
-    assert_waits(sim, &returned, &["deleted"]);
+    assert_withholds(sim, &returned, &["deleted"]);
     assert_all_read(&[stayed, returned], "deleted", None);
 }
 
@@ -63,26 +66,27 @@ fn keys_that_are_created_again_do_not_hide_the_gap() {
         for number in 0..recreated {
             stayed.shared.set(&format!("job/{number}"), "again").unwrap();
         }
-        assert_waits(sim, &Member::start(sim, forgetful(0)), &["deleted", "only"]);
+        assert_withholds(sim, &Member::start(sim, forgetful(0)), &["deleted", "only"]);
     }
 }
 
 #[test]
-fn only_an_operator_ends_the_wait() {
+fn host_works_until_an_operator_decides() {
     each_seed(|sim| {
         let stayed = forget_without_host_0(sim);
         let returned = Member::start(sim, forgetful(0));
-        assert_waits(sim, &returned, &["deleted", "only"]);
-        assert!(returned.node.join([addr(1)], TIMEOUT).is_err());
-        assert!(matches!(returned.shared.set("only", "new"), Err(Error::NotJoined { .. })));
-        confirm(stayed.shared.set("meanwhile", "new"));
+        assert_withholds(sim, &returned, &["deleted", "only"]);
+        returned.node.join([addr(1)], TIMEOUT).unwrap();
+        let error = returned.shared.edit("only").if_absent().set("default").unwrap_err();
+        assert!(matches!(error, Error::Withheld { .. }), "{error}");
+        assert!(["keep", "drop"].iter().all(|verb| error.to_string().contains(verb)), "{error}");
+        confirm(returned.shared.edit("meanwhile").if_absent().set("new"));
 
         let version = returned.shared.withheld()[1].version.clone();
         assert!(!returned.shared.keep_withheld("kept").unwrap());
         assert!(returned.shared.keep_withheld("only").unwrap());
-        assert_waits(sim, &returned, &["deleted"]);
+        assert_withholds(sim, &returned, &["deleted"]);
         assert!(returned.shared.drop_withheld("deleted").unwrap());
-        returned.node.wait_joined(TIMEOUT).unwrap();
         let members = [stayed, returned];
         settle(sim, &members, 3);
         assert_eq!(members[0].shared.entry("only").unwrap().unwrap().version, version);
@@ -100,10 +104,10 @@ fn write_on_another_member_decides_too() {
     each_seed(|sim| {
         let stayed = forget_without_host_0(sim);
         let returned = Member::start(sim, forgetful(0));
-        assert_waits(sim, &returned, &["deleted", "only"]);
+        assert_withholds(sim, &returned, &["deleted", "only"]);
         stayed.shared.delete("deleted").unwrap();
         stayed.shared.set("only", "new").unwrap();
-        returned.node.wait_joined(TIMEOUT).unwrap();
+        assert!(sim.run_until(TIMEOUT, || returned.shared.withheld().is_empty()));
         let members = [stayed, returned];
         settle(sim, &members, 2);
         assert_all_read(&members, "only", Some("new"));
@@ -122,24 +126,24 @@ fn stopping_at_any_moment_changes_nothing() {
         sim.run_for(delay);
         cut_power(sim, &[second]);
         let third = Member::start(sim, forgetful(0));
-        assert_waits(sim, &third, &["deleted", "only"]);
+        assert_withholds(sim, &third, &["deleted", "only"]);
         assert_all_read(&stayed, "deleted", None);
     }
 }
 
 #[test]
-fn seed_that_restarts_out_of_reach_keeps_waiting() {
+fn seed_that_restarts_out_of_reach_keeps_withholding() {
     each_seed(|sim| {
         let stayed = [forget_without_host_0(sim)];
         let returned = Member::start(sim, forgetful(0));
-        assert_waits(sim, &returned, &["deleted", "only"]);
+        assert_withholds(sim, &returned, &["deleted", "only"]);
         cut_power(sim, &[returned]);
         sim.cut(&[addr(0).into()], &[addr(1).into()]);
         let restarted = Member::start(sim, forgetful(0));
-        assert_waits(sim, &restarted, &["deleted", "only"]);
+        assert_withholds(sim, &restarted, &["deleted", "only"]);
         sim.heal();
         assert_stays(sim, &stayed, "deleted", None, GRACE);
-        assert_waits(sim, &restarted, &["deleted", "only"]);
+        assert_withholds(sim, &restarted, &["deleted", "only"]);
     });
 }
 
@@ -151,21 +155,146 @@ fn hosts_that_return_together_do_not_vouch_for_each_other() {
         *sim.engine().files("2") = disk;
         let returned = [0, 2].map(|it| Member::start(sim, forgetful(it)));
         for member in &returned {
-            assert_waits(sim, member, &["deleted", "only"]);
+            assert_withholds(sim, member, &["deleted", "only"]);
         }
         assert_all_read(&stayed, "deleted", None);
     });
 }
 
 #[test]
-fn table_on_the_disk_has_the_withheld_keys_for_a_rollback() {
+fn host_that_is_killed_at_any_step_loses_no_key_and_revives_none_once_ready() {
+    // The seed decides how far an interrupted save gets.
+    for seed in 1..=4 {
+        let mut has_been_ready = false;
+        for steps in 0.. {
+            let sim = &unchecked_sim(seed);
+            let stayed = forget_without_host_0(sim);
+            sim.set_disk_faults("0", DiskFaults::NONE.with_delay(ms(100)));
+            let returned = Member::start(sim, forgetful(0));
+            let mut saves_when_ready = None;
+            let goes_on = run_steps(sim, steps, || {
+                let saves = returned.node.stats().saves;
+                if saves_when_ready.is_none() && returned.node.health().is_ready() {
+                    saves_when_ready = Some(saves);
+                    stayed.shared.set("next", "save").unwrap();
+                }
+                saves_when_ready.is_some_and(|before| saves > before)
+            });
+            let was_ready = returned.node.health().is_ready();
+            has_been_ready |= was_ready;
+            assert_eq!(stayed.get("deleted"), None);
+            cut_power(sim, &[returned, stayed]);
+
+            let has_file = sim.engine().files("0").contains_key(WITHHELD);
+            assert!(has_file || !was_ready, "seed {seed}, step {steps}");
+            let alone = Member::join(sim, forgetful(0));
+            for key in ["deleted", "only"] {
+                // Without the file, this is a seed that boots first, and knows of no deletion.
+                assert_eq!(alone.get(key).is_none(), has_file, "seed {seed}, step {steps}");
+                assert_eq!(is_withheld(&alone, key), has_file, "seed {seed}, step {steps}");
+            }
+            if !goes_on {
+                break;
+            }
+        }
+        assert!(has_been_ready);
+    }
+}
+
+#[test]
+fn kept_key_survives_a_power_cut_during_its_save() {
+    for seed in 1..=8 {
+        let sim = &unchecked_sim(seed);
+        let stayed = forget_without_host_0(sim);
+        let returned = Member::join(sim, forgetful(0));
+        cut_power(sim, &[stayed]);
+        sim.set_disk_faults("0", DiskFaults::NONE.with_delay(TIMEOUT));
+        assert!(returned.shared.keep_withheld("only").unwrap());
+        sim.run_for(secs(2));
+        cut_power(sim, &[returned]);
+        let alone = Member::join(sim, forgetful(0));
+        assert!(alone.get("only").is_some() || is_withheld(&alone, "only"), "seed {seed}");
+    }
+}
+
+#[test]
+fn host_is_not_ready_until_it_has_saved_the_withheld_keys() {
+    let sim = &checked_sim(1);
+    let _stayed = forget_without_host_0(sim);
+    sim.set_disk_faults("0", DiskFaults::FULL);
+    let returned = Member::start(sim, forgetful(0));
+    let error = returned.node.wait_joined(TIMEOUT).unwrap_err().to_string();
+    assert!(error.contains("disk") && error.contains(r#"["deleted", "only"]"#), "{error}");
+    assert!(returned.node.join([addr(1)], TIMEOUT).is_err());
+    sim.set_disk_faults("0", DiskFaults::NONE);
+    assert_withholds(sim, &returned, &["deleted", "only"]);
+}
+
+#[test]
+fn withheld_keys_are_only_in_their_own_file() {
     let sim = &checked_sim(1);
     let stayed = forget_without_host_0(sim);
-    let returned = Member::start(sim, forgetful(0));
-    assert_waits(sim, &returned, &["deleted", "only"]);
+    let returned = Member::join(sim, forgetful(0));
     cut_power(sim, &[stayed, returned]);
-    sim.engine().files("0").remove("shared-keys.withheld").unwrap();
-    assert_all_read(&[Member::join(sim, forgetful(0))], "only", Some("old"));
+    sim.engine().files("0").remove(WITHHELD).unwrap();
+    assert_all_read(&[Member::join(sim, forgetful(0))], "deleted", None);
+}
+
+#[test]
+fn file_of_withheld_keys_is_written_again_if_it_is_removed() {
+    let sim = &checked_sim(1);
+    let _stayed = forget_without_host_0(sim);
+    let returned = Member::start(sim, forgetful(0));
+    assert_withholds(sim, &returned, &["deleted", "only"]);
+    sim.engine().files("0").remove(WITHHELD).unwrap();
+    assert!(sim.run_until(secs(2), || sim.engine().files("0").contains_key(WITHHELD)));
+    cut_power(sim, &[returned]);
+
+    let restarted = Member::start(sim, forgetful(0));
+    assert_withholds(sim, &restarted, &["deleted", "only"]);
+    sim.set_disk_faults("0", DiskFaults::FULL);
+    sim.engine().files("0").remove(WITHHELD).unwrap();
+    assert!(matches!(restarted.node.leave(TIMEOUT), Err(Error::NotSaved { .. })));
+}
+
+#[test]
+fn write_on_the_host_decides_even_if_its_clock_is_behind() {
+    let sim = &unchecked_sim(1);
+    let stayed = forget_without_host_0(sim);
+    let returned = Member::new(sim.start_with_clock(forgetful(0), -3_600_000).unwrap());
+    assert_withholds(sim, &returned, &["deleted", "only"]);
+    confirm(returned.shared.delete("deleted"));
+    confirm(returned.shared.set("only", "new"));
+    assert!(returned.shared.withheld().is_empty());
+    assert_all_read(&[stayed, returned], "only", Some("new"));
+}
+
+#[test]
+fn routes_are_withheld_even_if_an_import_has_taken_their_place() {
+    let sim = &unchecked_sim(1);
+    let [drain, retired] = ["#drain/a", "cmd:a"].map(|it| format!("{ROUTES_PREFIX}{it}"));
+    let [away, stayed] = [0, 1].map(|it| Member::start(sim, forgetful(it)));
+    confirm(away.shared.set("kept", "old"));
+    for key in [&drain, &retired] {
+        confirm(away.shared.edit_route(key).set("old"));
+    }
+    sim.run_for(secs(2));
+    cut_power(sim, &[away]);
+    for key in [&drain, &retired] {
+        stayed.shared.delete(key).unwrap();
+    }
+    sim.run_for(secs(1));
+    set_and_delete(&stayed, "job", KEPT, None);
+    sim.run_for(GRACE);
+    let import = |member: &Member, key: &str| {
+        member.shared.edit_route(key).if_unknown().backdated().set("imported")
+    };
+    import(&stayed, &retired).unwrap();
+
+    let returned = Member::start(sim, forgetful(0));
+    assert_withholds(sim, &returned, &[&drain, &retired]);
+    assert!(matches!(import(&returned, &drain), Err(Error::Conflict { .. })));
+    converge(sim, &[stayed, returned], &retired, Some("imported"));
 }
 
 #[test]
@@ -227,14 +356,28 @@ fn leave_with_the_only_copy(sim: &Sim, member: Member) {
 }
 
 #[track_caller]
-fn assert_waits(sim: &Sim, member: &Member, keys: &[&str]) {
+fn assert_withholds(sim: &Sim, member: &Member, keys: &[&str]) {
     sim.run_for(TIMEOUT);
-    let error = member.node.wait_joined(TIMEOUT).unwrap_err().to_string();
-    assert!(error.contains(&format!("{keys:?}")), "{error}");
+    member.node.wait_joined(TIMEOUT).unwrap();
     let withheld = member.shared.withheld();
     assert_eq!(Vec::from_iter(withheld.iter().map(|entry| &*entry.key)), keys);
     assert_eq!(member.node.stats().shared_keys_withheld, keys.len());
     assert_eq!(member.get(keys[0]), None);
+}
+
+fn is_withheld(member: &Member, key: &str) -> bool {
+    member.shared.withheld().iter().any(|entry| &*entry.key == key)
+}
+
+/// Runs this many steps, and returns `false` if `is_over` has held before the last one.
+fn run_steps(sim: &Sim, steps: usize, mut is_over: impl FnMut() -> bool) -> bool {
+    let mut left = steps;
+    assert!(sim.run_until(TIMEOUT, || {
+        let is_last = left == 0;
+        left = left.saturating_sub(1);
+        is_last || is_over()
+    }));
+    left == 0
 }
 
 fn save_a_key_long_ago(sim: &Sim) {
