@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use grapevine_cluster::internals::Instant;
+use grapevine_cluster::internals::{Instant, KEPT_DELETIONS};
 use grapevine_cluster::sim::DiskFaults;
 
 use crate::checker::Rule;
@@ -66,10 +66,15 @@ impl Run<'_> {
         }
     }
 
-    /// A process saves no part of a table, which its successor would take for the whole.
+    /// A process saves no part of a table, which its successor would take for the whole. Nor
+    /// does it save a large table while it joins, which could hide the deletions that it has missed.
     pub(super) fn holdings_to_save(&self, id: usize) -> Holdings {
         let process = &self.processes[id];
-        if process.lacks_table && process.ready.is_none() {
+        let is_large = || {
+            let stats = process.node.stats();
+            stats.shared_keys + stats.shared_tombstones > KEPT_DELETIONS / 32
+        };
+        if process.ready.is_none() && (process.lacks_table || is_large()) {
             Holdings::new()
         } else {
             self.holdings(id)

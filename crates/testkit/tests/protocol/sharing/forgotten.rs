@@ -298,6 +298,32 @@ fn routes_are_withheld_even_if_an_import_has_taken_their_place() {
 }
 
 #[test]
+fn host_that_stops_while_it_fetches_a_small_table_saves_what_has_arrived() {
+    let mut has_stopped_in_between = false;
+    for steps in 0.. {
+        let sim = &unchecked_sim(1);
+        let [away, stayed] = [0, 1].map(|it| Member::join(sim, host(it).seed(addr(0))));
+        confirm(away.shared.set("kept", "old"));
+        cut_power(sim, &[away]);
+        for number in 0..100 {
+            stayed.shared.set(&format!("missed/{number}"), "x".repeat(1_000)).unwrap();
+        }
+        sim.run_for(TIMEOUT);
+        let builder = || host(0).seeds([addr(0), addr(1)]);
+        let returned = Member::start(sim, builder());
+        if !run_steps(sim, steps, || returned.node.health().is_ready()) {
+            break;
+        }
+        let held = returned.node.stats().shared_keys;
+        has_stopped_in_between |= (2..=100).contains(&held);
+        returned.node.stop();
+        cut_power(sim, &[stayed]);
+        assert_eq!(Member::start(sim, builder()).node.stats().shared_keys, held, "step {steps}");
+    }
+    assert!(has_stopped_in_between);
+}
+
+#[test]
 fn host_that_has_missed_fewer_deletions_spreads_its_key() {
     each_seed(|sim| {
         let [away, stayed] = [0, 1].map(|it| Member::start(sim, forgetful(it)));
