@@ -13,6 +13,8 @@ use crate::pattern::compare::{Compared, STRUCTURE, as_text};
 
 /// The maximum number of keys in an object, not counting nested objects.
 const MAX_KEYS: usize = 65_536;
+/// Enough for a request's envelope, so that its index needn't grow.
+const USUAL_KEYS: usize = 16;
 /// Up to this many keys are searched without an index.
 const FEW_KEYS: usize = 24;
 /// An error names at most this many keys of a message.
@@ -94,7 +96,7 @@ impl<'a> Fields<'a> {
 
     /// Reads the fields up to the first error, such as the end of truncated input.
     pub(crate) fn read_part(text: &'a str) -> (Fields<'a>, Option<serde_json::Error>) {
-        let mut index = Index::default();
+        let mut index = Index { spans: Vec::with_capacity(USUAL_KEYS), ..Index::default() };
         let range_of = |part: &str| {
             let start = part.as_ptr().addr() - text.as_ptr().addr();
             start..start + part.len()

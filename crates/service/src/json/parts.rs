@@ -62,6 +62,7 @@ struct Rest<'a>(&'a str);
 
 impl<'a> Rest<'a> {
     /// Skips white space, and then `sign` and more white space if `sign` comes next.
+    #[inline(always)]
     fn skip(&mut self, sign: char) -> bool {
         self.0 = after_whitespace(self.0);
         let Some(rest) = self.0.strip_prefix(sign) else { return false };
