@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use grapevine_cluster::Value;
 use grapevine_cluster::support::{ROUTES_PREFIX, is_route, value_too_large};
 use grapevine_embed::{unix_milliseconds, whole_milliseconds};
+use grapevine_service::Record;
 
 use super::discovery::shared_view::SharedView;
 use super::scope::{Scope, is_missing};
@@ -264,7 +265,9 @@ fn list(prefix: &str, args: &ClientArgs) -> Result<(), Failure> {
 pub fn print_entries(entries: Vec<ExportedEntry>, args: &ClientArgs) -> Result<(), Failure> {
     let mut out = BufWriter::new(io::stdout().lock());
     if args.json {
-        return Ok(backup::write(entries, &[], unix_milliseconds(SystemTime::now()), out)?);
+        // The list is a backup, and an import only takes records from their own field.
+        let records = Record::for_backup(entries.iter().map(|it| (&*it.key, &it.msgpack.0)));
+        return Ok(backup::write(entries, &records, unix_milliseconds(SystemTime::now()), out)?);
     }
     let rows: Vec<Vec<Cell>> = entries.into_iter().map(row).collect();
     for line in aligned(&rows) {

@@ -156,6 +156,8 @@ fn data_directory_keeps_its_values_routes_and_withheld_keys() {
                 assert!(has(entry, expected), "{entry} is not {expected}");
             }
         }
+        let listed = agent.run(&["shared", "list", "grapevine/.routes/", "--json"]).done();
+        assert_eq!(json::parse(listed).unwrap()["records"].as_array().map(Vec::len), Some(1));
         assert_eq!(agent.terminate().status, Some(0));
         for (file, has_value) in [("shared-keys", false), ("shared-keys.withheld", true)] {
             let bytes = fs::read(directory.path().join(file)).unwrap();
