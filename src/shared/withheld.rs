@@ -34,8 +34,8 @@ impl SharedKeys {
         self.node.write(|core, now, out| core.decide_withheld(now, key, Verdict::Keep, out))
     }
 
-    /// Discards a [withheld](SharedKeys::withheld) key for good. Returns `false` if the key isn't
-    /// withheld.
+    /// Discards a [withheld](SharedKeys::withheld) key. Returns `false` if the key isn't withheld.
+    /// After a crash before the next save, it is withheld again.
     ///
     /// # Errors
     /// Returns [`Error::Stopped`] or [`Error::ThreadPanicked`] if the node has stopped.

@@ -224,10 +224,25 @@ fn host_is_not_ready_until_it_has_saved_the_withheld_keys() {
     sim.set_disk_faults("0", DiskFaults::FULL);
     let returned = Member::start(sim, forgetful(0));
     let error = returned.node.wait_joined(TIMEOUT).unwrap_err().to_string();
-    assert!(error.contains("disk") && error.contains(r#"["deleted", "only"]"#), "{error}");
+    assert!(error.contains("disk") && error.contains("withheld"), "{error}");
     assert!(returned.node.join([addr(1)], TIMEOUT).is_err());
     sim.set_disk_faults("0", DiskFaults::NONE);
     assert_withholds(sim, &returned, &["deleted", "only"]);
+}
+
+#[test]
+fn dropping_the_keys_does_not_make_a_host_ready_while_its_disk_still_has_them() {
+    let sim = &checked_sim(1);
+    let _stayed = forget_without_host_0(sim);
+    sim.set_disk_faults("0", DiskFaults::FULL);
+    let returned = Member::start(sim, forgetful(0));
+    assert!(returned.node.wait_joined(TIMEOUT).is_err());
+    for key in ["deleted", "only"] {
+        assert!(returned.shared.drop_withheld(key).unwrap());
+    }
+    assert!(returned.node.wait_joined(TIMEOUT).is_err());
+    sim.set_disk_faults("0", DiskFaults::NONE);
+    returned.node.wait_joined(TIMEOUT).unwrap();
 }
 
 #[test]
