@@ -180,7 +180,9 @@ fn import_neither_restores_nor_counts_records() {
     host.run(&["retire", DRY]).done();
     let ended = host.run(&["shared", "import", file.to_str().unwrap()]);
     assert!(ended.err.contains(ROUTES), "{ended:?}");
-    assert_eq!((ended.status, &*ended.out), (Some(0), &b"imported 1 key\n"[..]));
+    let expected =
+        "imported 1 key\nskipped 1 of the records, which the cluster has or has removed\n";
+    assert_eq!((ended.status, &*ended.out), (Some(0), expected.as_bytes()));
     assert_eq!(services(&host)["retired"], json!([DRY]));
 }
 
