@@ -20,6 +20,8 @@ use crate::torture::sharing::{STORED_OVERHEAD_BYTES, number_of, numbered};
 
 pub(super) const TOPICS: [&str; 2] = ["deploys", "кэш"];
 pub(super) const RETENTION: Duration = Duration::from_secs(60);
+/// No message is replaced before this time.
+const MIN_RETENTION: Duration = Duration::from_secs(3);
 /// An outage that is shorter than this leaves time to catch up on the retained messages.
 pub(super) const LONG_OUTAGE: Duration = Duration::from_secs(55);
 /// The time that a subscriber may take to report a loss once the publisher is gone.
@@ -108,7 +110,7 @@ impl Run<'_> {
             }
             Error::Overloaded { .. } => {
                 self.count(Operation::PublishTooFast);
-                self.has_published_much(id)
+                self.has_published_much(id) || self.would_replace_a_new_message(number)
             }
             _ => false,
         };
@@ -125,6 +127,18 @@ impl Run<'_> {
         let bytes: usize = retained().map(|sent| sent.bytes + OVERHEAD_BYTES).sum();
         let share_of_room: f64 = retained().map(|sent| self.share_of_room(sent)).sum();
         share_of_room * 2.0 + bytes as f64 / self.processes[id].budget() >= 1.0
+    }
+
+    /// Whether a refused message doesn't fit beside those that may not be replaced yet.
+    fn would_replace_a_new_message(&self, number: usize) -> bool {
+        let refused = &self.publications[number];
+        let since = refused.at - MIN_RETENTION - self.engine().ttl_tolerance(MIN_RETENTION);
+        let is_new = |it: &&Publication| {
+            it.was_accepted && it.publisher == refused.publisher && it.at >= since
+        };
+        let taken: f64 =
+            self.publications.iter().filter(is_new).map(|it| self.share_of_room(it)).sum();
+        taken > 0.0 && taken + self.share_of_room(refused) > 1.0
     }
 
     /// How much a message uses of the quarter of a map that is for messages, in keys or in bytes.
