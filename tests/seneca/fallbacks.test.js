@@ -14,6 +14,8 @@ const { act, add, close, fails, folder, gateway, ready, seneca, startAgent, unti
 const SHOP = 'role:shop'
 const PAY = 'cmd:pay,role:shop'
 const CARD = 'cmd:pay,role:shop,with:card'
+// The code of a provider's own error `busy`. Seneca 3 wraps it, as it does for a local action.
+const BUSY = process.env.SENECA === 'seneca-4' ? 'busy' : 'act_execute'
 const fallback = (pattern) => `${pattern},fallback$:true`
 const answering = (...patterns) =>
   Object.fromEntries(patterns.map((it) => [it, () => ({ by: it.replace(',fallback$:true', '') })]))
@@ -130,7 +132,7 @@ test('a call does not move to the fallback that has made it', async (t) => {
     outcome(act(this, PAY)).then((by) => reply({ by }))
   })
   await ready(app)
-  for (const next of [PAY, 'cmd:help']) assert.equal(await outcome(act(app, { role: 'shop', next })), 'act_execute')
+  for (const next of [PAY, 'cmd:help']) assert.equal(await outcome(act(app, { role: 'shop', next })), BUSY)
   assert.equal(await outcome(act(app, PAY)), SHOP)
 })
 
@@ -146,7 +148,7 @@ test('nor to one that has led to it through another process, or past that one', 
     outcome(act(this, CARD)).then((by) => reply({ by }))
   })
   await attach(helper, { pin: 'cmd:help' })
-  assert.deepEqual([await node.act(PAY), runs], [{ by: 'act_execute' }, 1])
+  assert.deepEqual([await node.act(PAY), runs], [{ by: BUSY }, 1])
 })
 
 test('a new process neither runs a hidden action nor ends a prior, until `retire`', async (t) => {
