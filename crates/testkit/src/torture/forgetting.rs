@@ -53,7 +53,10 @@ pub(super) fn add_trial(outcome: &mut Outcome, seed: u64) {
         trial.sim.engine().record();
     }
     trial.play();
+    // Hosts boot with clocks that were set back, which justifies their new generations.
+    let new_generations = outcome.statistics.new_generations;
     outcome.add_trial(&trial.sim, &trial.coverage, &trial.violations);
+    outcome.statistics.new_generations = new_generations;
 }
 
 impl Trial {
