@@ -44,7 +44,7 @@ class Search {
    */
   #unserved = []
   /**
-   * Those of them that may still have a handler, such as a drained one.
+   * The patterns in `#unserved` that may still have a handler, for example on a drained member.
    * @type {Pattern[]}
    */
   #declined = []

@@ -66,7 +66,8 @@ fn newcomer_follows_the_life_of_a_released_member() {
     let new = net.start_at("10.9.9.9:9000".parse().unwrap(), seeded(old), 0);
     for (_, datagram) in &datagrams {
         // The tokens and request IDs come from a different run.
-        let ((header, message), mut open) = (Message::decode(datagram).unwrap(), Vec::new());
+        let (header, message) = Message::decode(datagram).unwrap();
+        let mut open = Vec::new();
         message.encode(&Header { receiver: 0, echo: None, ..header }, &mut open);
         net.inject(new, old.socket_addr(), &open);
         net.tap();
