@@ -9,15 +9,14 @@ use crate::actions::queue::gone_before;
 use crate::actions::{Delivery, Target};
 use crate::context::{Context, Metadata, Waiter};
 use crate::error::ActError;
+use crate::handling::{Assignment, Handling, Received};
 use crate::lock::Oneshot;
 use crate::logging::{SLOW, log_limited};
-use crate::meters::{Ending, Sample, Side};
 use crate::net::budget::Reservation;
 use crate::pattern::Pattern;
 use crate::pool::{Admission, Task};
 use crate::runtime::Runtime;
 use crate::seneca::{Mode, Outcome};
-use crate::stats::count;
 use crate::sync;
 use crate::work::{Need, Permit};
 
@@ -60,8 +59,13 @@ pub(crate) struct Started {
 }
 
 impl LocalCall<'_> {
+    /// Makes a call from this member count as received if its sender won't learn how it ends.
+    pub(crate) fn received(&self) -> Option<Arc<Received>> {
+        self.mode.is_tell().then(|| Received::new(self.runtime, sync::now()))
+    }
+
     /// Queues the call for a handler.
-    pub(crate) fn start(&self, target: Target) -> Started {
+    pub(crate) fn start(&self, Assignment { target, handling }: Assignment) -> Started {
         let pool = target.action.pool.clone();
         let outcome = Oneshot::new();
         let queued = sync::now();
@@ -104,8 +108,9 @@ impl LocalCall<'_> {
             runtime: self.runtime.clone(),
             _permit: self.permit.for_handler(),
         };
-        let mut task =
-            Task::new(self.deadline, self.message.len(), move |admission| job.run(admission));
+        let mut task = Task::new(self.deadline, self.message.len(), move |admission| {
+            job.run(admission, handling)
+        });
         task.need = self.metadata.need;
         match self.origin {
             Origin::Handler => pool.run_first(task),
@@ -207,51 +212,49 @@ struct Job {
 }
 
 impl Job {
-    fn run(self, admission: Admission) {
+    fn run(self, admission: Admission, handling: Arc<Handling>) {
         let deadline = if admission == Admission::Granted { self.ends_at } else { self.deadline };
         let timing = Timing { queued: self.queued, dequeued: sync::now(), deadline };
-        let ending = match admission {
-            Admission::Refused => self.finish(Err(self.runtime.overloaded())),
-            Admission::Withdrawn => self.finish(Err(gone_before().into_error())),
+        match admission {
+            Admission::Refused => self.finish(Err(self.runtime.overloaded()), handling),
+            Admission::Withdrawn => self.finish(Err(gone_before().into_error()), handling),
             // The caller has given up.
-            Admission::Expired => Ending::Failed,
-            Admission::Granted if self.mode.is_tell() => self.run_message(),
-            Admission::Granted => self.finish(self.deliver(&mut || {})),
-        };
-        if let Origin::Remote { .. } = self.origin {
-            let sample = Sample { side: Side::Provider, time: sync::now() - self.queued, ending };
-            self.runtime.measure(&self.target.pattern, sample);
+            Admission::Expired => handling.fail(),
+            Admission::Granted if self.mode.is_tell() => self.run_message(handling),
+            Admission::Granted => self.finish(self.deliver(&mut || {}), handling),
         }
         timing.log(admission, &self.target.pattern, &self.runtime);
     }
 
-    fn finish(&self, outcome: Outcome) -> Ending {
-        let ending = Ending::of(&outcome);
+    /// Counts the call before its caller learns of the outcome.
+    fn finish(&self, outcome: Outcome, handling: Arc<Handling>) {
+        let is_remote = matches!(self.origin, Origin::Remote { .. });
+        if outcome.is_err() || (is_remote && sync::now() >= self.deadline) {
+            handling.fail();
+        }
+        drop(handling);
         self.outcome.give(outcome);
-        ending
     }
 
-    fn run_message(&self) -> Ending {
+    fn run_message(&self, handling: Arc<Handling>) {
         let mut is_accepted = false;
         let outcome = self.deliver(&mut || {
             is_accepted = true;
             self.outcome.give(Ok("null".to_owned()));
         });
         if !is_accepted {
-            return self.finish(outcome);
+            return self.finish(outcome, handling);
         }
-        let Err(error) = outcome else { return Ending::Succeeded };
-        let counters = &self.runtime.counters;
-        if let Origin::Remote { .. } = self.origin {
-            count(&counters.request_errors);
-        }
+        let Err(error) = outcome else { return };
+        handling.fail();
+        drop(handling);
         // The sender is no longer listening, so the log is the only place for the error.
         let reason = if error.is_not_run() { "message_dropped" } else { "message_failed" };
         let pattern = &self.target.pattern;
         // The text of a handler's error may quote the message.
         let code = error.code();
-        counters.refuse(reason, None, &format!("an accepted message for {pattern}: {code}"));
-        Ending::Failed
+        let problem = format!("an accepted message for {pattern}: {code}");
+        self.runtime.counters.refuse(reason, None, &problem);
     }
 
     fn deliver(&self, on_accepted: &mut dyn FnMut()) -> Outcome {

@@ -1,24 +1,21 @@
 //! Joins the counts of calls with what is known about each pattern's providers.
 
+use std::sync::Arc;
+
 use log::Level;
 
 use crate::logging::log_limited;
-use crate::meters::Sample;
+use crate::meters::Meter;
 use crate::pattern::Pattern;
 use crate::runtime::Runtime;
 use crate::stats::PatternStats;
 
 impl Runtime {
-    /// Counts a call for an action's pattern.
-    pub(crate) fn measure(&self, pattern: &Pattern, sample: Sample) {
-        if self.meters.add(pattern, sample) {
-            return;
-        }
-        let is_counted = self.routes.with_presence(pattern, |gone| {
-            self.meters.open(pattern, gone);
-            self.meters.add(pattern, sample)
-        });
-        if !is_counted {
+    /// Returns the meter for an action's pattern, unless too many patterns are in use.
+    pub(crate) fn meter(&self, pattern: &Pattern) -> Option<Arc<Meter>> {
+        let open = || self.routes.with_presence(pattern, |gone| self.meters.open(pattern, gone));
+        let meter = self.meters.get(pattern).or_else(open);
+        if meter.is_none() {
             log_limited!(
                 Level::Warn,
                 (),
@@ -26,6 +23,7 @@ impl Runtime {
                  use; put values such as IDs in the message rather than in an action's pattern"
             );
         }
+        meter
     }
 
     /// Returns the patterns that have had calls or are absent, in sorted order.

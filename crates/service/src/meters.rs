@@ -1,11 +1,13 @@
 //! Counts calls by pattern, in bounded memory.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lock::Mutex;
+use crate::lock::{Mutex, MutexGuard};
 use crate::pattern::Pattern;
-use crate::stats::PatternStats;
+use crate::stats::{PatternStats, read};
+use crate::sync::AtomicU64;
 
 const MAX_PATTERNS: usize = 1_500;
 /// Keeps the metrics of 1,000 patterns under 1 MB, in which each pattern appears seven times.
@@ -14,35 +16,25 @@ const MAX_TEXT_BYTES: usize = 64 << 10;
 #[derive(Default)]
 pub(crate) struct Meters(Mutex<Table>);
 
-/// A call that has ended.
-#[derive(Clone, Copy)]
-pub(crate) struct Sample {
-    pub(crate) side: Side,
-    pub(crate) time: Duration,
-    pub(crate) ending: Ending,
+/// One pattern's counters.
+pub(crate) struct Meter {
+    ended: Mutex<PatternStats>,
+    pub(crate) calls_in_progress: AtomicU64,
+    pub(crate) requests_in_progress: AtomicU64,
 }
 
-#[derive(Clone, Copy)]
-pub(crate) enum Side {
-    Caller,
-    Provider,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
-    Succeeded,
-    Failed,
-    /// It failed because its pattern has no provider.
-    Absent,
-    /// It has gone on to a fallback, and counts as that pattern's call.
-    Moved,
+/// How much of the room for patterns is taken.
+#[derive(Default)]
+pub(crate) struct Usage {
+    patterns: usize,
+    text_bytes: usize,
 }
 
 /// How a pattern without a provider ranks when room is needed. The lowest goes first, so that jobs
 /// can't push out a service, or an outage.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Gone {
-    /// Whether a call has failed for its absence.
+    /// Whether a call has found it absent.
     is_missed: bool,
     /// For how long it was on offer.
     lifetime: Duration,
@@ -50,20 +42,38 @@ pub(crate) struct Gone {
 
 #[derive(Default)]
 struct Table {
-    meters: BTreeMap<Pattern, Meter>,
+    meters: BTreeMap<Pattern, Entry>,
     /// A pattern that has a provider is never dropped.
     droppable: BTreeSet<(Gone, Pattern)>,
-    text_bytes: usize,
+    usage: Usage,
 }
 
-struct Meter {
-    stats: PatternStats,
+struct Entry {
+    meter: Arc<Meter>,
     gone: Option<Gone>,
 }
 
-impl Ending {
-    pub(crate) fn of<T, E>(outcome: &Result<T, E>) -> Ending {
-        if outcome.is_ok() { Ending::Succeeded } else { Ending::Failed }
+impl Meter {
+    /// Returns the counters of the calls that have ended.
+    pub(crate) fn ended(&self) -> MutexGuard<'_, PatternStats> {
+        self.ended.lock()
+    }
+}
+
+impl Usage {
+    /// Makes a pattern count, and returns `false` if there is no room for it.
+    pub(crate) fn add(&mut self, pattern: &Pattern) -> bool {
+        let text_bytes = self.text_bytes + pattern.to_string().len();
+        if self.patterns >= MAX_PATTERNS || text_bytes > MAX_TEXT_BYTES {
+            return false;
+        }
+        *self = Usage { patterns: self.patterns + 1, text_bytes };
+        true
+    }
+
+    fn remove(&mut self, pattern: &Pattern) {
+        self.patterns -= 1;
+        self.text_bytes -= pattern.to_string().len();
     }
 }
 
@@ -74,49 +84,36 @@ impl Gone {
 }
 
 impl Meters {
-    /// Counts a call, and returns whether its pattern has a meter.
-    pub(crate) fn add(&self, pattern: &Pattern, sample: Sample) -> bool {
-        let mut table = self.0.lock();
-        let Some(Meter { stats, gone }) = table.meters.get_mut(pattern) else { return false };
-        if sample.ending == Ending::Moved {
-            stats.moved_calls += 1;
-            return true;
-        }
-        let (count, errors, time) = match sample.side {
-            Side::Caller => (&mut stats.calls, &mut stats.call_errors, &mut stats.call_time),
-            Side::Provider => {
-                (&mut stats.requests, &mut stats.request_errors, &mut stats.request_time)
-            }
-        };
-        *count += 1;
-        *time = time.saturating_add(sample.time);
-        if sample.ending != Ending::Succeeded {
-            *errors += 1;
-        }
-        if sample.ending == Ending::Absent {
-            stats.absent_calls += 1;
-            let missed = gone.map(|gone| Gone { is_missed: true, ..gone });
-            table.set_gone(pattern, missed);
-        }
-        true
+    pub(crate) fn get(&self, pattern: &Pattern) -> Option<Arc<Meter>> {
+        self.0.lock().meters.get(pattern).map(|entry| entry.meter.clone())
     }
 
     /// Gives a pattern a meter, if there is room or another can be dropped.
-    pub(crate) fn open(&self, pattern: &Pattern, gone: Option<Gone>) {
+    pub(crate) fn open(&self, pattern: &Pattern, gone: Option<Gone>) -> Option<Arc<Meter>> {
         let mut table = self.0.lock();
-        if table.meters.contains_key(pattern) {
-            return;
+        if let Some(entry) = table.meters.get(pattern) {
+            return Some(entry.meter.clone());
         }
-        let bytes = pattern.to_string().len();
-        while table.meters.len() >= MAX_PATTERNS || table.text_bytes + bytes > MAX_TEXT_BYTES {
-            let Some((_, dropped)) = table.droppable.pop_first() else { return };
+        while !table.usage.add(pattern) {
+            let (_, dropped) = table.droppable.pop_first()?;
             table.meters.remove(&dropped);
-            table.text_bytes -= dropped.to_string().len();
+            table.usage.remove(&dropped);
         }
-        table.text_bytes += bytes;
-        let meter = Meter { stats: PatternStats::new(pattern.clone()), gone: None };
-        table.meters.insert(pattern.clone(), meter);
+        let meter = Arc::new(Meter {
+            ended: Mutex::new(PatternStats::new(pattern.clone())),
+            calls_in_progress: AtomicU64::new(0),
+            requests_in_progress: AtomicU64::new(0),
+        });
+        table.meters.insert(pattern.clone(), Entry { meter: meter.clone(), gone: None });
         table.set_gone(pattern, gone);
+        Some(meter)
+    }
+
+    /// Notes that a call has found a pattern absent.
+    pub(crate) fn set_missed(&self, pattern: &Pattern) {
+        let mut table = self.0.lock();
+        let gone = table.meters.get(pattern).and_then(|entry| entry.gone);
+        table.set_gone(pattern, gone.map(|gone| Gone { is_missed: true, ..gone }));
     }
 
     /// Notes that a pattern has lost its last provider, or with `None`, that it has one.
@@ -127,18 +124,20 @@ impl Meters {
     /// Returns the counts. A pattern is marked as absent if a call has missed it since it went.
     pub(crate) fn read(&self) -> BTreeMap<Pattern, PatternStats> {
         let table = self.0.lock();
-        let stats = |meter: &Meter| PatternStats {
-            absent: meter.gone.is_some_and(|gone| gone.is_missed),
-            ..meter.stats.clone()
+        let stats = |Entry { meter, gone }: &Entry| PatternStats {
+            absent: gone.is_some_and(|gone| gone.is_missed),
+            calls_in_progress: read(&meter.calls_in_progress),
+            requests_in_progress: read(&meter.requests_in_progress),
+            ..meter.ended().clone()
         };
-        table.meters.iter().map(|(pattern, meter)| (pattern.clone(), stats(meter))).collect()
+        table.meters.iter().map(|(pattern, entry)| (pattern.clone(), stats(entry))).collect()
     }
 }
 
 impl Table {
     fn set_gone(&mut self, pattern: &Pattern, gone: Option<Gone>) {
-        let Some(meter) = self.meters.get_mut(pattern) else { return };
-        if let Some(before) = std::mem::replace(&mut meter.gone, gone) {
+        let Some(entry) = self.meters.get_mut(pattern) else { return };
+        if let Some(before) = std::mem::replace(&mut entry.gone, gone) {
             self.droppable.remove(&(before, pattern.clone()));
         }
         self.droppable.extend(gone.map(|gone| (gone, pattern.clone())));
@@ -149,10 +148,11 @@ impl Table {
 mod tests {
     use super::*;
 
-    fn call(meters: &Meters, text: &str, gone: Option<Gone>, ending: Ending) -> Pattern {
+    fn call(meters: &Meters, text: &str, gone: Option<Gone>) -> Pattern {
         let pattern = text.parse().unwrap();
-        meters.open(&pattern, gone);
-        meters.add(&pattern, Sample { side: Side::Caller, time: Duration::ZERO, ending });
+        if let Some(meter) = meters.open(&pattern, gone) {
+            meter.ended().calls += 1;
+        }
         pattern
     }
 
@@ -161,15 +161,16 @@ mod tests {
         let meters = Meters::default();
         let after = |seconds| Some(Gone::after(Duration::from_secs(seconds)));
         let kept = [
-            call(&meters, "cmd:served", None, Ending::Succeeded),
-            call(&meters, "cmd:restarting", after(60), Ending::Succeeded),
-            call(&meters, "cmd:missed", after(0), Ending::Absent),
+            call(&meters, "cmd:served", None),
+            call(&meters, "cmd:restarting", after(60)),
+            call(&meters, "cmd:missed", after(0)),
         ];
+        meters.set_missed(&kept[2]);
         for number in 0..3 * MAX_PATTERNS {
-            let job = call(&meters, &format!("job:{number}"), None, Ending::Succeeded);
+            let job = call(&meters, &format!("job:{number}"), None);
             meters.set_gone(&job, after(1));
         }
-        let latecomer = call(&meters, "cmd:late", None, Ending::Succeeded);
+        let latecomer = call(&meters, "cmd:late", None);
         let read = meters.read();
         assert_eq!(read.len(), MAX_PATTERNS);
         assert!(kept.iter().chain([&latecomer]).all(|pattern| read[pattern].calls == 1));
@@ -179,7 +180,7 @@ mod tests {
     fn long_patterns_count_by_their_size() {
         let meters = Meters::default();
         for number in 0..MAX_PATTERNS {
-            call(&meters, &format!("job:j{number:0>199}"), None, Ending::Succeeded);
+            call(&meters, &format!("job:j{number:0>199}"), None);
         }
         assert_eq!(meters.read().len(), MAX_TEXT_BYTES / 204);
     }

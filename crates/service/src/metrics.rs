@@ -6,6 +6,8 @@ use std::time::Duration;
 use grapevine_cluster::support::{Text, label, printable};
 
 use crate::handle::Service;
+use crate::meters::Usage;
+use crate::pattern::Pattern;
 use crate::rooms::Room;
 use crate::stats::{Latency, PatternStats};
 
@@ -23,9 +25,18 @@ fn write(service: &Service) -> String {
     let counters = [
         ("calls", "Completed calls made by this service.", calls.calls),
         ("call_errors", "Failed calls made by this service.", calls.call_errors),
+        (
+            "unmatched_calls",
+            "Calls that failed because they matched no action.",
+            calls.unmatched_calls,
+        ),
         ("failovers", "Times that a call failed over to another provider.", calls.failovers),
         ("ejections", "Times that a provider was ejected as an outlier.", calls.ejections),
-        ("requests", "Calls received from other nodes.", calls.requests),
+        (
+            "requests",
+            "Calls received from other nodes, and local one-way messages.",
+            calls.requests,
+        ),
         ("request_errors", "Received calls that failed.", calls.request_errors),
         (
             "expired_requests",
@@ -85,30 +96,46 @@ struct Totals {
 }
 
 fn by_pattern(text: &mut Text, patterns: &[PatternStats]) {
-    let label_of = |it: &PatternStats| label("pattern", printable(&it.pattern.to_string()));
-    let labeled = Vec::from_iter(patterns.iter().map(|it| (label_of(it), it)));
+    // The meters are within the limit, and absent patterns without calls get the room that is left.
+    let (called, idle): (Vec<_>, Vec<_>) = patterns.iter().partition(|it| has_calls(it));
+    let mut usage = Usage::default();
+    let shown = called.into_iter().chain(idle).filter(|it| usage.add(&it.pattern));
+    let labeled = Vec::from_iter(shown.map(|it| (label_of(&it.pattern), it)));
     totals(text, "call", "calls made by this service", &labeled, |it| Totals {
         count: it.calls,
         errors: it.call_errors,
         time: it.call_time,
     });
-    totals(text, "request", "calls received from other nodes", &labeled, |it| Totals {
+    totals(text, "request", "received calls", &labeled, |it| Totals {
         count: it.requests,
         errors: it.request_errors,
         time: it.request_time,
     });
+    let mut in_progress = |name: &str, help: &str, of: fn(&PatternStats) -> u64| {
+        let busy = labeled.iter().filter(|(_, it)| of(it) > 0);
+        let name = format!("service_pattern_{name}_in_progress");
+        text.family(&name, "gauge", help, busy.map(|(label, it)| (label.clone(), of(it))));
+    };
+    in_progress("calls", "Calls made by this service that haven't ended, if any.", |it| {
+        it.calls_in_progress
+    });
+    in_progress(
+        "requests",
+        "Calls that this service's actions are running or have queued, if any.",
+        |it| it.requests_in_progress,
+    );
     let absent = labeled.iter().filter(|(_, it)| it.absent);
     text.family(
         "service_pattern_absent",
         "gauge",
-        "Patterns without a provider that are recorded, or whose calls have failed since.",
+        "Patterns without a provider that are recorded, or that a call has missed since.",
         absent.map(|(label, _)| (label.clone(), 1)),
     );
     let missed = labeled.iter().filter(|(_, it)| it.absent || it.calls > 0);
     text.family(
         "service_pattern_absent_calls_total",
         "counter",
-        "Calls that failed because their pattern had no provider.",
+        "Calls that failed or returned their default, because their pattern had no provider.",
         missed.map(|(label, it)| (label.clone(), it.absent_calls)),
     );
     let moved = labeled.iter().filter(|(_, it)| it.moved_calls > 0);
@@ -118,6 +145,17 @@ fn by_pattern(text: &mut Text, patterns: &[PatternStats]) {
         "Calls that went to a fallback although their pattern had a provider in service.",
         moved.map(|(label, it)| (label.clone(), it.moved_calls)),
     );
+}
+
+fn has_calls(stats: &PatternStats) -> bool {
+    let ended = stats.calls + stats.requests + stats.moved_calls;
+    ended + stats.calls_in_progress + stats.requests_in_progress > 0
+}
+
+/// Prometheus drops an empty label, so the catch-all is `{}`.
+fn label_of(pattern: &Pattern) -> String {
+    let text = pattern.to_string();
+    label("pattern", printable(if text.is_empty() { "{}" } else { &text }))
 }
 
 fn totals(

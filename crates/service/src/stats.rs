@@ -12,7 +12,7 @@ use serde::{Serialize, Serializer};
 use crate::lock::Mutex;
 use crate::logging::{Recent, WARNING_PERIOD};
 use crate::pattern::Pattern;
-use crate::sync::{AtomicU64, Ordering};
+use crate::sync::{AtomicBool, AtomicU64, Ordering};
 
 /// A snapshot of a [`Service`](crate::Service)'s statistics. Counters are totals since it started.
 ///
@@ -21,11 +21,13 @@ use crate::sync::{AtomicU64, Ordering};
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct ServiceStats {
-    /// The number of completed calls made by this service, excluding
-    /// [`Call::tell`](crate::Call::tell) and calls to all.
+    /// The number of completed calls made by this service, including one-way messages. A call to
+    /// all counts once.
     pub calls: u64,
-    /// How many of those calls failed.
+    /// How many of those calls failed. A call to all fails if any of its handlers does.
     pub call_errors: u64,
+    /// How many of `call_errors` matched no action, and so appear under no pattern.
+    pub unmatched_calls: u64,
     /// The number of times that a call failed over to another provider.
     pub failovers: u64,
     /// The number of times that a provider was ejected as an outlier.
@@ -33,9 +35,9 @@ pub struct ServiceStats {
     /// How long this service's calls took.
     #[serde(rename = "call_us")]
     pub call_time: Latency,
-    /// The number of calls received from other nodes.
+    /// The number of calls received from other nodes, and of one-way messages from this one.
     pub requests: u64,
-    /// The number of received calls that failed.
+    /// The number of received calls that failed, or ended after their deadline.
     pub request_errors: u64,
     /// The number of received calls that were not run, because they had timed out.
     pub requests_expired: u64,
@@ -69,24 +71,29 @@ pub struct ServiceStats {
 pub struct PatternStats {
     /// The pattern that the calls were routed by.
     pub pattern: Pattern,
-    /// The number of completed calls and one-way messages from this service, excluding calls to all.
+    /// The number of completed calls from this service.
     pub calls: u64,
     /// How many of those failed.
     pub call_errors: u64,
     /// Their total time.
     #[serde(rename = "call_total_us", serialize_with = "microseconds")]
     pub call_time: Duration,
-    /// The number of completed calls and messages from other nodes.
+    /// The number of calls from this service that haven't ended yet.
+    pub calls_in_progress: u64,
+    /// The number of completed calls among those that were [received](ServiceStats::requests).
     pub requests: u64,
     /// How many of those failed.
     pub request_errors: u64,
     /// Their total time, from arrival to result.
     #[serde(rename = "request_total_us", serialize_with = "microseconds")]
     pub request_time: Duration,
+    /// The number of calls that this service's action is running or has queued, including local
+    /// calls.
+    pub requests_in_progress: u64,
     /// Whether the pattern has no provider although it is wanted: it is
-    /// [recorded](crate::Service::absent), or a call has failed since it lost the last one.
+    /// [recorded](crate::Service::absent), or a call has missed it since it lost the last one.
     pub absent: bool,
-    /// How many of `call_errors` were due to the pattern's absence.
+    /// How many of `calls` found the pattern absent, and so failed or returned their default.
     pub absent_calls: u64,
     /// How many calls went on to a [fallback](crate::Service::add_fallback) although the pattern had
     /// a provider in service. If they succeed, they count among the fallback's `calls`.
@@ -103,9 +110,11 @@ impl PatternStats {
             calls: 0,
             call_errors: 0,
             call_time: Duration::ZERO,
+            calls_in_progress: 0,
             requests: 0,
             request_errors: 0,
             request_time: Duration::ZERO,
+            requests_in_progress: 0,
             absent: false,
             absent_calls: 0,
             moved_calls: 0,
@@ -221,6 +230,7 @@ impl fmt::Display for Latency {
 pub(super) struct Counters {
     pub(super) calls: AtomicU64,
     pub(super) call_errors: AtomicU64,
+    pub(super) unmatched_calls: AtomicU64,
     pub(super) failovers: AtomicU64,
     pub(super) ejections: AtomicU64,
     pub(super) call_time: Times,
@@ -228,6 +238,8 @@ pub(super) struct Counters {
     pub(super) request_errors: AtomicU64,
     pub(super) requests_expired: AtomicU64,
     pub(super) request_time: Times,
+    /// Whether another node has ever sent a call.
+    pub(super) has_had_callers: AtomicBool,
     refused: Mutex<BTreeMap<&'static str, Refusals>>,
 }
 
@@ -263,6 +275,10 @@ impl Counters {
 
 pub(super) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
+}
+
+pub(super) fn uncount(counter: &AtomicU64) {
+    counter.fetch_sub(1, Ordering::Relaxed);
 }
 
 pub(super) fn read(counter: &AtomicU64) -> u64 {

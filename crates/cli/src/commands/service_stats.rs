@@ -35,11 +35,17 @@ pub fn lines(stats: &Value) -> Vec<String> {
 
 /// A table of the calls that the agent has made and received, after an empty line, if it has any.
 pub fn by_pattern<'a>(patterns: impl Iterator<Item = &'a Value>) -> Vec<String> {
-    let numbers = ["CALLED", "FAILED", "MEAN", "RECEIVED", "FAILED", "MEAN"];
+    let numbers = ["CALLED", "FAILED", "MEAN", "RECEIVED", "FAILED", "MEAN", "RUNNING"];
     let mut rows = vec![heading(&["CALLS AT THIS AGENT"], &numbers)];
-    for stats in patterns.filter(|it| it["calls"] != 0 || it["requests"] != 0) {
-        let mut row = vec![Cell::left(printable(stats["pattern"].as_str().unwrap_or_default()))];
+    for stats in patterns {
+        let running = stats["requests_in_progress"].as_u64().unwrap_or_default();
+        if stats["calls"] == 0 && stats["requests"] == 0 && running == 0 {
+            continue;
+        }
+        let pattern = stats["pattern"].as_str().filter(|text| !text.is_empty()).unwrap_or("{}");
+        let mut row = vec![Cell::left(printable(pattern))];
         row.extend(["call", "request"].into_iter().flat_map(|side| totals(stats, side)));
+        row.push(Cell::right(running.to_string()));
         rows.push(row);
     }
     if rows.len() == 1 {

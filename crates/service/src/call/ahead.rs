@@ -7,12 +7,12 @@ use serde::de::DeserializeOwned;
 
 use crate::call::decode;
 use crate::call::driver::Driver;
+use crate::call::tally::Tally;
 use crate::client::connection::Reply;
 use crate::error::ActError;
 use crate::lock::Oneshot;
 use crate::net::budget::SMALL;
 use crate::runtime::Runtime;
-use crate::stats::count;
 use crate::sync;
 
 /// A call that was prepared. Not public API.
@@ -38,17 +38,22 @@ impl Begun {
 
     /// Does the rest of [`Call::send`](crate::Call::send), and has the same errors.
     pub fn finish<R: DeserializeOwned>(self) -> Result<R, ActError> {
+        self.finish_with(|result| decode(&result))
+    }
+
+    /// Finishes the call, and counts it by what `read` makes of its result.
+    pub(super) fn finish_with<R>(
+        self,
+        read: impl FnOnce(String) -> Result<R, ActError>,
+    ) -> Result<R, ActError> {
         let Begun { runtime, begun, driver } = self;
         let has_fallback = driver.as_ref().is_ok_and(|it| it.request.has_fallback);
-        let result = driver.and_then(Driver::run).and_then(|result| decode(&result));
-        if has_fallback && matches!(result, Err(ActError::NotFound { .. })) {
-            // The caller's call goes on.
-            return result;
-        }
-        runtime.counters.call_time.add(sync::now() - begun);
-        count(&runtime.counters.calls);
-        if result.is_err() {
-            count(&runtime.counters.call_errors);
+        let (outcome, tally) =
+            driver.map_or_else(|error| (Err(error), Tally::default()), Driver::run);
+        let result = outcome.and_then(read);
+        let goes_on_at_caller = has_fallback && matches!(result, Err(ActError::NotFound { .. }));
+        if !goes_on_at_caller {
+            tally.count(&runtime, begun, result.as_ref().err());
         }
         result
     }

@@ -9,13 +9,16 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
+use crate::actions::Target;
 use crate::call::history::{History, Stop};
 use crate::call::report;
 use crate::call::request::Request;
+use crate::call::tally::Tally;
 use crate::client::provider::Provider;
 use crate::error::{ActError, Failure};
+use crate::handling::Assignment;
 use crate::json::{MAX_PORTABLE_DEPTH, is_portable};
-use crate::local;
+use crate::local::{self, Started};
 use crate::lock::Oneshot;
 use crate::logging::log_limited;
 use crate::pattern::Pattern;
@@ -64,13 +67,24 @@ impl<R: Serialize> Serialize for Answer<R> {
 }
 
 /// Sends the message to every handler at the same time, and waits for all of them.
-pub(super) fn gather(request: Request) -> Result<Vec<Answer<String>>, ActError> {
+pub(super) fn gather(request: Request, tally: &mut Tally) -> Result<Vec<Answer<String>>, ActError> {
     if request.shard.is_some() || request.to.is_some() {
         let problem = "a call to all goes to every provider, so it takes no `shard` or `to`";
         return Err(ActError::invalid_message(problem));
     }
     let request = Arc::new(request);
-    let answers = request.wait_for_join().and_then(|()| request.wait(|| ask_everyone(&request)));
+    let answers = request.wait_for_join().and_then(|()| {
+        let decision = request.choose();
+        if let Some(route) = decision.route() {
+            tally.route(&request.runtime, &route.pattern);
+        }
+        let answers = request.wait(|| ask_everyone(&request));
+        if let Err(ActError::NotFound { .. }) = answers {
+            let error = request.miss(&decision).unwrap_or_else(|| request.not_found());
+            tally.note_miss(&request.runtime, &error);
+        }
+        answers
+    });
     answers
         .map_err(|error| request.unless_stopped(error))
         .inspect_err(|error| report::log_error(&request, None, error))
@@ -93,6 +107,15 @@ pub(super) fn count_accepted(mut answers: Vec<Answer<String>>) -> Result<usize, 
     Err(ActError::Failed(failure.with_details(json!({ "sent": sent, "failed": answers }))))
 }
 
+/// Returns the error that makes a call to all count as failed. A worker that a more specific pattern
+/// hides is no failure, unless nobody else has answered.
+pub(super) fn failure<R>(answers: &[Answer<R>]) -> Option<&ActError> {
+    let errors = || answers.iter().filter_map(|answer| answer.result.as_ref().err());
+    let has_no_result = errors().count() == answers.len();
+    let of_handler = errors().find(|error| !matches!(error, ActError::NotFound { .. }));
+    of_handler.or_else(|| errors().next().filter(|_| has_no_result))
+}
+
 fn log_missing(name: &Name, error: &ActError) {
     if let ActError::TimedOut { after } = error {
         log_limited!(
@@ -108,16 +131,16 @@ fn ask_everyone(request: &Arc<Request>) -> Result<Vec<Answer<String>>, ActError>
     let fields = request.fields();
     let candidates = runtime.candidates_for_all(&fields);
     let constraints = Constraints { destination: Destination::Here, ..request.constraints() };
-    let refusal = |decision| Some(runtime.miss(&decision)?.into_error(fields.shown()));
-    let call = request.local_call();
-    let mut here = Vec::new();
+    let refusal = |decision| request.miss(&decision);
+    let mut targets = Vec::new();
     let mut refused_here = Vec::new();
     for (own, decision) in routing::choose_for_workers(&candidates, &fields, &constraints) {
         match refusal(decision) {
             Some(error) => refused_here.push(Err(error)),
-            None => here.push(call.start(own.action.clone())),
+            None => targets.push(own.action.clone()),
         }
     }
+    let here = start_here(request, targets);
     let recorded = candidates.known.iter().filter(|it| it.expected.by_cluster);
     let protected = recorded.map(|it| it.pattern.clone()).take(seneca::MAX_PATTERNS);
     let protected = (!constraints.is_for_observers).then(|| protected.collect());
@@ -160,6 +183,15 @@ fn ask_everyone(request: &Arc<Request>) -> Result<Vec<Answer<String>>, ActError>
         return Err(ActError::not_found(fields.shown()));
     }
     Ok(answers)
+}
+
+fn start_here(request: &Request, targets: Vec<Target>) -> Vec<Started> {
+    if targets.is_empty() {
+        return Vec::new();
+    }
+    let call = request.local_call();
+    let assignments = Assignment::all(&request.runtime, targets, call.received().as_ref());
+    assignments.into_iter().map(|it| call.start(it)).collect()
 }
 
 /// Returns every other provider that has an action for the message, each with its best pattern.

@@ -12,6 +12,7 @@ use crate::call::history::{History, Stop};
 use crate::call::place::{Place, Selected};
 use crate::call::report;
 use crate::call::request::Request;
+use crate::call::tally::Tally;
 use crate::client::connection::Reply;
 use crate::client::provider::{Provider, SentAhead};
 use crate::error::ActError;
@@ -39,6 +40,7 @@ pub(super) struct Driver {
     routed_by: Option<Pattern>,
     /// This member's action for the latest decision.
     own: Option<Target>,
+    tally: Tally,
 }
 
 #[derive(Default)]
@@ -88,7 +90,8 @@ enum Receiver {
 impl Driver {
     pub(super) fn new(request: Request) -> Driver {
         let history = History::default();
-        Driver { request, state: State::Joining, history, routed_by: None, own: None }
+        let tally = Tally::default();
+        Driver { request, state: State::Joining, history, routed_by: None, own: None, tally }
     }
 
     /// Takes the first step and sends the request, if that takes no waiting. [`Driver::run`] has to
@@ -111,17 +114,14 @@ impl Driver {
         reply
     }
 
-    pub(super) fn run(mut self) -> Outcome {
+    pub(super) fn run(mut self) -> (Outcome, Tally) {
         loop {
             self.state = match std::mem::take(&mut self.state) {
                 State::Joining => self.join(),
                 State::Routing(after) => self.route(after),
                 State::AwaitingWorker { version, serving } => self.await_worker(version, serving),
                 State::Sending(next) => self.send(*next),
-                State::Done(outcome) => {
-                    report::measure(&self.request, self.routed_by.as_ref(), &outcome);
-                    return outcome;
-                }
+                State::Done(outcome) => return (outcome, self.tally),
             };
         }
     }
@@ -165,6 +165,7 @@ impl Driver {
         let Some(pattern) = awaited.map(|route| route.pattern.clone()) else {
             return self.give_up(decision);
         };
+        self.tally.route(&self.request.runtime, &pattern);
         log_limited!(Level::Debug, pattern, "a call waits for the next worker for {pattern}");
         State::AwaitingWorker { version, serving }
     }
@@ -265,6 +266,7 @@ impl Driver {
         }
         self.count_moves(decision.routes().take(prospect.rank));
         self.routed_by = Some(route.pattern.clone());
+        self.tally.route(&self.request.runtime, &route.pattern);
         let Driver { request, history, .. } = self;
         let begun = sync::now();
         // If all replicas are joining, there may be no time to ask each of them.
@@ -286,20 +288,17 @@ impl Driver {
     /// Ends a call that has nowhere left to go.
     fn give_up(&mut self, decision: Decision) -> State {
         let request = &self.request;
-        let fields = request.fields();
-        let miss = request.runtime.miss(&decision).map(|miss| miss.into_error(fields.shown()));
-        let error = std::mem::take(&mut self.history).conclude(miss).unwrap_or_else(|| {
-            // Name the pattern that would have taken the call, if this member has seen it go.
-            let constraints = request.constraints();
-            let is_wanted =
-                |it: &Pattern| constraints.may_answer(it) && !constraints.skips_here(it);
-            let departed = request.runtime.routes.departed(&fields, is_wanted);
-            let miss =
-                departed.map(|pattern| Box::new(request.runtime.absence(pattern).unrecorded()));
-            ActError::NotFound { message: fields.shown(), miss }
-        });
+        if let Some(route) = decision.route()
+            && !self.tally.is_routed()
+        {
+            self.tally.route(&request.runtime, &route.pattern);
+        }
+        let miss = request.miss(&decision);
+        let error = std::mem::take(&mut self.history).conclude(miss);
+        let error = error.unwrap_or_else(|| request.not_found());
         match (&error, &request.default) {
             (ActError::NotFound { .. }, Some(default)) if request.mode == Mode::Act => {
+                self.tally.note_miss(&request.runtime, &error);
                 State::Done(Ok(default.clone()))
             }
             _ => self.fail(error),

@@ -12,6 +12,7 @@ use crate::client::connection::Reply;
 use crate::client::provider::{Awaited, Provider, SentAhead};
 use crate::config::with_time_to_answer;
 use crate::error::{ActError, code};
+use crate::handling::Assignment;
 use crate::local::{LocalCall, Origin};
 use crate::pattern::Pattern;
 use crate::seneca::{self, Mode, Outcome, Routing, WireError};
@@ -30,7 +31,8 @@ impl Request {
             // The service is stopping, and its handlers take no new work.
             return Continue(Setback::Refused(ActError::Stopped));
         }
-        match self.local_call().start(target).wait() {
+        let call = self.local_call();
+        match call.start(Assignment::one(&self.runtime, target, call.received())).wait() {
             Err(error) if error.should_fail_over() => Continue(Setback::Refused(error)),
             Err(error) if self.idempotent && error.code() == code::CONNECTION_LOST => {
                 Continue(Setback::WorkerLost(error))

@@ -1,7 +1,7 @@
-//! Logs and counts a call, from the decisions that were made for it.
+//! Logs and counts what happens to a call on its way.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use log::Level;
 
@@ -10,7 +10,6 @@ use crate::call::request::Request;
 use crate::client::provider::Provider;
 use crate::error::{ActError, Reason, code};
 use crate::logging::log_limited;
-use crate::meters::{Ending, Sample, Side};
 use crate::outliers::{Decision, Health, Verdict};
 use crate::pattern::Pattern;
 use crate::seneca::Outcome;
@@ -29,27 +28,11 @@ const SYSTEM_CODES: [&str; 7] = [
     "command_timed_out",
 ];
 
-/// Counts a call for the pattern that it has missed, or else for the one that it was `routed_by`.
-pub(super) fn measure(request: &Request, routed_by: Option<&Pattern>, outcome: &Outcome) {
-    let (pattern, ending) = match outcome {
-        // The caller's call goes on.
-        Err(ActError::NotFound { .. }) if request.has_fallback => return,
-        Err(ActError::NotFound { miss: Some(miss), .. }) => match miss.reason {
-            Reason::Absent { .. } => (Some(&miss.pattern), Ending::Absent),
-            // That says nothing about the pattern's providers.
-            Reason::NotAtMember => return,
-        },
-        _ => (routed_by, Ending::of(outcome)),
-    };
-    let Some(pattern) = pattern else { return };
-    let time = (sync::now() + request.timeout).saturating_duration_since(request.deadline);
-    request.runtime.measure(pattern, Sample { side: Side::Caller, time, ending });
-}
-
 /// Counts and logs a call that goes to a fallback although its pattern has a provider in service.
 pub(super) fn count_move(request: &Request, from: &Pattern) {
-    let sample = Sample { side: Side::Caller, time: Duration::ZERO, ending: Ending::Moved };
-    request.runtime.measure(from, sample);
+    if let Some(meter) = request.runtime.meter(from) {
+        meter.ended().moved_calls += 1;
+    }
     log_limited!(
         Level::Warn,
         from,

@@ -100,6 +100,22 @@ impl Request {
         }
     }
 
+    /// Returns the error for a decision whose pattern has no provider for this call.
+    pub(super) fn miss(&self, decision: &Decision) -> Option<ActError> {
+        Some(self.runtime.miss(decision)?.into_error(self.fields().shown()))
+    }
+
+    /// Returns the error for a call that matches nothing. It names the pattern that would have
+    /// taken the call, if this member has seen it go.
+    pub(super) fn not_found(&self) -> ActError {
+        let fields = self.fields();
+        let constraints = self.constraints();
+        let is_wanted = |it: &Pattern| constraints.may_answer(it) && !constraints.skips_here(it);
+        let departed = self.runtime.routes.departed(&fields, is_wanted);
+        let miss = departed.map(|pattern| Box::new(self.runtime.absence(pattern).unrecorded()));
+        ActError::NotFound { message: fields.shown(), miss }
+    }
+
     pub(super) fn timed_out(&self) -> ActError {
         ActError::TimedOut { after: self.timeout }
     }

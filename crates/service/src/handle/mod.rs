@@ -300,6 +300,7 @@ impl Service {
         ServiceStats {
             calls: read(&counters.calls),
             call_errors: read(&counters.call_errors),
+            unmatched_calls: read(&counters.unmatched_calls),
             failovers: read(&counters.failovers),
             ejections: read(&counters.ejections),
             call_time: counters.call_time.latency(),

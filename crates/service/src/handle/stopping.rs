@@ -11,8 +11,7 @@ use crate::handle::Inner;
 use crate::pattern;
 use crate::runtime::Runtime;
 use crate::server::{Connections, Server};
-use crate::stats::read;
-use crate::sync;
+use crate::sync::{self, Ordering};
 use crate::threads;
 use crate::work::{Calls, Phase};
 
@@ -74,7 +73,8 @@ impl Inner {
     fn wait_while(&self, timeout: Duration, is_busy: impl Fn() -> bool) -> bool {
         let runtime = &self.runtime;
         let begun = sync::now();
-        let has_callers = read(&runtime.counters.requests) > 0 || self.connections.number() > 0;
+        let has_callers = runtime.counters.has_had_callers.load(Ordering::Relaxed)
+            || self.connections.number() > 0;
         let shortest = if has_callers { WITHDRAWAL_TIME.min(timeout) } else { Duration::ZERO };
         let mut has_explained = false;
         while !runtime.is_closed() {

@@ -12,9 +12,9 @@ use crate::answers::Key;
 use crate::config::LONGEST;
 use crate::context::{Context, Metadata};
 use crate::error::{ActError, code};
+use crate::handling::{Assignment, Received};
 use crate::local::{self, LocalCall, Origin, Timing};
 use crate::logging::log_limited;
-use crate::meters::{self, Sample, Side};
 use crate::net::budget::Reservation;
 use crate::net::encryption::{Protection, Refused};
 use crate::net::handshake::{self, Handshake};
@@ -29,7 +29,7 @@ use crate::server::ServerKind;
 use crate::server::caller::{Caller, Stage};
 use crate::server::receivers::Receivers;
 use crate::stats::count;
-use crate::sync;
+use crate::sync::{self, Ordering};
 use crate::work::{Cause, Need, Permit, Role};
 
 /// How long an outdated connection stays open after its caller has been asked to reconnect. Closing
@@ -71,6 +71,19 @@ pub(crate) struct Requests<'a> {
     version: u64,
     /// When the keyring stopped accepting `protection`.
     outdated_since: Option<Instant>,
+}
+
+/// Why a request wasn't queued.
+struct Refusal {
+    error: ActError,
+    /// The actions that it was for, if that is known.
+    targets: Vec<Target>,
+}
+
+impl From<ActError> for Refusal {
+    fn from(error: ActError) -> Refusal {
+        Refusal { error, targets: Vec::new() }
+    }
 }
 
 impl<'a> Requests<'a> {
@@ -206,9 +219,9 @@ impl<'a> Requests<'a> {
                 return;
             }
         };
-        count(&runtime.counters.requests);
-        if let Err(error) = self.queue(request, head(), now, deadline) {
-            count(&runtime.counters.request_errors);
+        runtime.counters.has_had_callers.store(true, Ordering::Relaxed);
+        if let Err(Refusal { error, targets }) = self.queue(request, head(), now, deadline) {
+            Received::refuse(runtime, now, targets);
             if request.sync {
                 let now = runtime.milliseconds(sync::now());
                 self.caller.outbox.send_or_close(&seneca::answer(&head(), now, &Err(error)));
@@ -241,6 +254,7 @@ impl<'a> Requests<'a> {
         }
         // With a deadline of zero, the caller is merely asking for our clock.
         if deadline > 0 {
+            Received::refuse(self.runtime, sync::now(), Vec::new());
             count(&counters.requests_expired);
             let late = clock - deadline;
             counters.refuse(
@@ -270,7 +284,7 @@ impl<'a> Requests<'a> {
         head: String,
         now: Instant,
         deadline: Instant,
-    ) -> Result<(), ActError> {
+    ) -> Result<(), Refusal> {
         let runtime = self.runtime;
         let caller = self.caller;
         let unreadable = |problem: String| {
@@ -312,24 +326,29 @@ impl<'a> Requests<'a> {
             if !request.sync {
                 runtime.counters.refuse("message_dropped", Some(caller.addr), &STOPPING);
             }
-            if metadata.is_routed {
-                return Err(ActError::vacant());
-            }
-            // A member gets the same error as if it had already heard of the withdrawal.
-            let is_member = request.receiver.is_some();
-            return Err(if is_member { not_found() } else { gone_before().into_error() });
+            let error = if metadata.is_routed {
+                ActError::vacant()
+            } else if request.receiver.is_some() {
+                // A member gets the same error as if it had already heard of the withdrawal.
+                not_found()
+            } else {
+                gone_before().into_error()
+            };
+            return Err(Refusal { error, targets });
         };
         let message = fields.without_directives();
         let bytes = head.len() + message.len() + metadata.bytes();
         let Some(reservation) = Reservation::take(budget, bytes) else {
             remove_expired(runtime);
             runtime.counters.refuse(code::OVERLOADED, Some(caller.addr), &NO_MEMORY);
-            return Err(runtime.overloaded());
+            return Err(Refusal { error: runtime.overloaded(), targets });
         };
         let key = runtime.answers.key(&request.envelope.key(caller.id));
         if runtime.answers.is_repeated(key, &caller.outbox) {
             return Ok(());
         }
+        let tally = Received::new(runtime, now);
+        let assignments = Assignment::all(runtime, targets, Some(&tally));
         caller.begin(|| remove_expired(runtime));
         let pool = if request.mode == Mode::Act { &action.pool } else { &action.waiters }.clone();
         let job = Job {
@@ -341,7 +360,7 @@ impl<'a> Requests<'a> {
             action,
             message: message.into(),
             mode: request.mode,
-            targets,
+            assignments,
             refusals,
             metadata,
             caller: Arc::downgrade(caller),
@@ -351,7 +370,7 @@ impl<'a> Requests<'a> {
             reservation,
         };
         let need = job.metadata.need;
-        let mut task = Task::new(deadline, bytes, move |admission| job.run(admission));
+        let mut task = Task::new(deadline, bytes, move |admission| job.run(admission, tally));
         task.need = need;
         pool.run(task);
         Ok(())
@@ -410,7 +429,7 @@ struct Job {
     action: Arc<Action>,
     message: Arc<str>,
     mode: Mode,
-    targets: Vec<Target>,
+    assignments: Vec<Assignment>,
     /// See [`Receivers::refusals`].
     refusals: Vec<ActError>,
     metadata: Metadata,
@@ -425,29 +444,23 @@ struct Job {
 }
 
 impl Job {
-    fn run(mut self, admission: Admission) {
+    fn run(mut self, admission: Admission, tally: Arc<Received>) {
         let runtime = self.runtime.clone();
         let timing =
             Timing { queued: self.received, dequeued: sync::now(), deadline: self.deadline };
+        let has_handler = !self.assignments.is_empty();
         let ready = self.prepare(admission, &runtime);
         let was_run = ready.is_ok();
-        let outcome = ready.and_then(|()| self.deliver(&runtime));
-        // If the targets were handed to other threads, those log and measure the call.
-        if let Some(target) = self.targets.first() {
-            timing.log(admission, &target.pattern, &runtime);
-        }
-        if outcome.is_err() {
-            count(&runtime.counters.request_errors);
+        let mut outcome = ready.and_then(|()| self.deliver(&runtime));
+        // If the call was handed to other threads, those log it and say how it has ended.
+        if let Some(own) = self.assignments.first() {
+            timing.log(admission, &own.target.pattern, &runtime);
         }
         let finished = sync::now();
-        let time = finished - self.received;
-        runtime.counters.request_time.add(time);
-        if let Some(target) = self.targets.first() {
-            let sample =
-                Sample { side: Side::Provider, time, ending: meters::Ending::of(&outcome) };
-            runtime.measure(&target.pattern, sample);
-        }
-        let answer = if self.sync { self.answer(&outcome, finished, &runtime) } else { Vec::new() };
+        let answer =
+            if self.sync { self.answer(&mut outcome, finished, &runtime) } else { Vec::new() };
+        let is_late = self.sync && finished >= self.deadline;
+        self.count(tally, outcome.is_ok() && has_handler && !is_late);
         let answer = Arc::new(answer);
         // Store the answer before sending it, so that a repeated request finds it.
         runtime.answers.finish(self.key, &answer, was_run);
@@ -462,9 +475,20 @@ impl Job {
         caller.finish();
     }
 
+    fn count(&mut self, tally: Arc<Received>, has_succeeded: bool) {
+        let assignments = std::mem::take(&mut self.assignments);
+        if has_succeeded {
+            return;
+        }
+        tally.fail();
+        for assignment in assignments {
+            assignment.handling.fail();
+        }
+    }
+
     fn deliver(&mut self, runtime: &Arc<Runtime>) -> Outcome {
         let metadata = std::mem::take(&mut self.metadata);
-        if let (Mode::Act, [target]) = (self.mode, self.targets.as_slice()) {
+        if let (Mode::Act, [Assignment { target, .. }]) = (self.mode, self.assignments.as_slice()) {
             let pattern = target.pattern.clone();
             return target.run(Delivery {
                 caller: None,
@@ -494,9 +518,9 @@ impl Job {
             caller: None,
             origin: Origin::Remote { _memory: Arc::new(self.reservation.split_off()) },
         };
-        let targets = std::mem::take(&mut self.targets);
+        let assignments = std::mem::take(&mut self.assignments);
         let refusals = std::mem::take(&mut self.refusals);
-        let mut started: Vec<_> = targets.into_iter().map(|target| call.start(target)).collect();
+        let mut started: Vec<_> = assignments.into_iter().map(|it| call.start(it)).collect();
         self.action.waiters.wait(|| {
             if self.mode == Mode::Tell
                 && let Some(only) = started.pop()
@@ -536,8 +560,8 @@ impl Job {
         Ok(())
     }
 
-    /// Returns the line with the outcome, or with an error if the outcome is too long to send.
-    fn answer(&self, outcome: &Outcome, now: Instant, runtime: &Runtime) -> Vec<u8> {
+    /// Returns the line with the outcome, after replacing one that is too long to send.
+    fn answer(&self, outcome: &mut Outcome, now: Instant, runtime: &Runtime) -> Vec<u8> {
         let now = runtime.milliseconds(now);
         let answer = seneca::answer(&self.head, now, outcome);
         // The newline doesn't count.
@@ -550,10 +574,13 @@ impl Job {
             "it is {len} bytes long (the limit is {limit}); split it, or raise \
              `service.message_bytes` on both nodes"
         );
-        let action =
-            self.targets.first().map_or("a call to all".into(), |it| it.pattern.to_string());
+        let action = self
+            .assignments
+            .first()
+            .map_or("a call to all".into(), |it| it.target.pattern.to_string());
         log_limited!(Level::Warn, action, "cannot send the result of {action}: {problem}");
-        seneca::answer(&self.head, now, &Err(ActError::invalid_result(problem)))
+        *outcome = Err(ActError::invalid_result(problem));
+        seneca::answer(&self.head, now, outcome)
     }
 
     fn send_to_slow_reader(

@@ -217,7 +217,7 @@ fn calls_that_expect_no_answer_do_not_wait() {
     }
     gate.open();
     let stats = caller.stats();
-    assert_eq!((stats.calls, refused(&stats, "late_response")), (0, 0), "no answer was sent");
+    assert_eq!((stats.calls, refused(&stats, "late_response")), (1, 0), "no answer was sent");
     // Requests that expect no answer get neither results nor errors.
     let mut client = Client::of(&provider);
     for act in [json!({"a": 1, "n": 6}), json!({"none": 1}), json!({"a": {"deep": 1}})] {

@@ -40,6 +40,7 @@ mod keyed_attacks;
 mod large_calls;
 mod limits;
 mod measuring;
+mod counting;
 mod misdelivery;
 mod moving;
 mod moving_to_fallbacks;

@@ -12,16 +12,16 @@ use crate::harness::{
     LONG, caller_and_provider, calm, echo, finds, finds_offers, first, server, until, with_others,
 };
 
-fn stats_of(service: &Service, pattern: &str) -> Option<PatternStats> {
+pub fn stats_of(service: &Service, pattern: &str) -> Option<PatternStats> {
     service.stats().patterns.into_iter().find(|it| it.pattern.to_string() == pattern)
 }
 
-fn counts(service: &Service, pattern: &str) -> [u64; 4] {
+pub fn counts(service: &Service, pattern: &str) -> [u64; 4] {
     let stats = stats_of(service, pattern);
     stats.map_or([0; 4], |it| [it.calls, it.call_errors, it.requests, it.request_errors])
 }
 
-fn has_series(service: &Service, name: &str, pattern: &str, value: u64) -> bool {
+pub fn has_series(service: &Service, name: &str, pattern: &str, value: u64) -> bool {
     let wanted = format!("grapevine_service_pattern_{name}{{pattern={pattern:?}}} {value}");
     service.metrics().lines().any(|line| line == wanted)
 }
@@ -51,11 +51,11 @@ fn both_sides_count_by_the_pattern_of_the_action() {
         assert!(has_series(service, &format!("{side}_errors_total"), "cmd:render,user:*", 1));
     }
 
-    // A message fails after its sender has gone, and a call to all only counts where it runs.
+    // A message fails after its sender has gone, so only its provider counts that.
     caller.call("cmd:render,user:eve").tell().unwrap();
     caller.call("cmd:render,user:ann").act_all::<Value>().unwrap();
     until("both have ended", || counts(&provider, "cmd:render,user:*") == [0, 0, 4, 2]);
-    assert_eq!(counts(&caller, "cmd:render,user:*"), [3, 1, 0, 0]);
+    assert_eq!(counts(&caller, "cmd:render,user:*"), [4, 1, 0, 0]);
     provider.act::<Value>("cmd:quick").unwrap();
     assert_eq!(counts(&provider, "cmd:quick"), [1, 0, 1, 0]);
 }
@@ -177,4 +177,36 @@ fn error_for_an_absent_pattern_names_its_last_provider() {
     becomes_absent(&general);
     let error = general.act::<Value>(DRY).unwrap_err();
     assert!(error.to_string().contains(&format!("({name} offered it last)")), "{error}");
+}
+
+#[test]
+fn catch_all_has_a_label() {
+    let _others = with_others();
+    let service = first(Service::builder());
+    echo(&service, "{}", "it");
+    service.act::<Value>("cmd:any").unwrap();
+    assert!(has_series(&service, "call_duration_seconds_count", "{}", 1));
+}
+
+#[test]
+fn absent_patterns_count_toward_the_limit_on_series() {
+    let _others = with_others();
+    let service = first(server());
+    let hiding = |number: usize| format!("cmd:c{},job:{number}", number % 2);
+    echo(&service, "cmd:c0", "general");
+    echo(&service, "cmd:c1", "general");
+    for batch in [0..800, 800..1_600] {
+        for number in batch.clone() {
+            echo(&service, &hiding(number), "job");
+        }
+        until("all are recorded", || service.stats().unrecorded_patterns == 0);
+        for number in batch {
+            service.remove(&*hiding(number)).unwrap();
+        }
+    }
+    until("all are absent", || service.absent().len() == 1_600);
+    let last = hiding(999);
+    service.act::<Value>(&*last).unwrap_err();
+    assert_eq!(service.metrics().lines().filter(|it| it.contains("_absent{")).count(), 1_500);
+    assert!(has_series(&service, "absent", &last, 1));
 }

@@ -9,6 +9,7 @@ use crate::harness::{
     Client, Relay, Way, by, calm, echo, finds, finds_offers, first, join, plain_addr, refused,
     request, server, with_others,
 };
+use crate::measuring::counts;
 
 #[test]
 fn a_member_does_not_run_the_calls_of_another_that_claims_its_port() {
@@ -74,6 +75,8 @@ fn the_first_request_on_a_connection_does_not_run_late() {
         drop(release);
         // This request follows the late one on the same connection.
         caller.act::<Value>("a:1").unwrap();
-        assert_eq!(provider.stats().requests, 1);
+        assert_eq!(counts(&provider, "a:1"), [0, 0, 1, 0]);
+        let stats = provider.stats();
+        assert_eq!(stats.request_errors, stats.requests - 1, "a late request has failed");
     }
 }

@@ -71,6 +71,11 @@ fn ids_without_an_origin_belong_to_their_connection() {
     assert_eq!(one.ask(&line)["res"]["run"], 0);
 }
 
+/// Returns once the service has read what the client has sent so far.
+fn wait_until_read(client: &mut Client) {
+    assert_eq!(client.act("x/after", &json!({"none": 1}))["error"]["code"], "act_not_found");
+}
+
 #[test]
 fn requests_repeated_during_the_run_get_the_same_answer() {
     let _others = with_others();
@@ -83,13 +88,16 @@ fn requests_repeated_during_the_run_get_the_same_answer() {
     clients[0].send(&line);
     clients[1].send(&line);
     clients[2].send(&line);
-    until("all have come", || service.stats().requests == 4);
+    for client in &mut clients {
+        wait_until_read(client);
+    }
     assert_eq!(gate.more_begun(), 0);
     gate.open();
     let answer = clients[0].line().unwrap();
     assert_eq!(clients[0].line().unwrap(), answer);
     assert_eq!(clients[1].line().unwrap(), answer);
     assert_eq!(clients[2].line().unwrap(), answer);
+    assert_eq!(service.stats().requests, 1 + 3, "the call, and those that matched nothing");
 }
 
 /// When a waiting request expires, all connections that sent it get the error. It may run if it is
@@ -107,7 +115,7 @@ fn expired_requests_may_run_when_they_are_repeated() {
     one.send(&line);
     until("it waits", || service.stats().queue == 1);
     other.send(&line);
-    until("all have come", || service.stats().requests == 3);
+    wait_until_read(&mut other);
     thread::sleep(ms(1_000)); // The timeout of the request.
     gate.let_one_end();
     assert!(one.line().unwrap()["res"].is_object());
@@ -127,9 +135,9 @@ fn the_latest_connections_are_answered() {
     let gate = Gate::new(&service, "slow:1");
     let line = request("x/1", &json!({"slow": 1}));
     let mut clients: Vec<Client> = (0..40).map(|_| Client::of(&service)).collect();
-    for (n, client) in clients.iter_mut().enumerate() {
+    for client in &mut clients {
         client.send(&line);
-        until("it has come", || service.stats().requests == n as u64 + 1);
+        wait_until_read(client);
     }
     gate.begun();
     gate.open();

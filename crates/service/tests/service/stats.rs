@@ -29,10 +29,10 @@ fn calls_errors_and_providers_are_counted() {
     caller.act::<Value>("no:message:1").unwrap_err();
     assert_eq!(counts(&caller.stats()), [7, 4, 0, 0, 0]);
     assert_eq!(counts(&provider.stats()), [0, 0, 5, 2, 0]);
-    // Calls that expect no answer are counted only by the provider.
+    assert_eq!(caller.stats().unmatched_calls, 1);
     caller.call("a:1").tell().unwrap();
     until("it came", || provider.stats().requests == 6);
-    assert_eq!(caller.stats().calls, 7);
+    assert_eq!(caller.stats().calls, 8);
     // Local calls are not requests.
     provider.act::<Value>("a:1").unwrap();
     assert_eq!(counts(&provider.stats()), [1, 0, 6, 2, 0]);

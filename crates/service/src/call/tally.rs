@@ -1,0 +1,92 @@
+//! Counts a call at its caller: once in the totals, and once for its pattern.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::error::{ActError, Reason};
+use crate::meters::Meter;
+use crate::pattern::Pattern;
+use crate::runtime::Runtime;
+use crate::stats::{count, uncount};
+use crate::sync;
+
+/// What is known about a call for its count. If it is dropped, the call doesn't count.
+#[derive(Default)]
+pub(super) struct Tally {
+    routed: Option<Routed>,
+    /// Whether the call's pattern has turned out to be absent.
+    is_absent: bool,
+}
+
+/// A call in progress for a pattern.
+struct Routed {
+    pattern: Pattern,
+    meter: Option<Arc<Meter>>,
+}
+
+impl Tally {
+    /// Makes the call count for this pattern from now on.
+    pub(super) fn route(&mut self, runtime: &Runtime, pattern: &Pattern) {
+        if self.routed.as_ref().is_some_and(|routed| routed.pattern == *pattern) {
+            return;
+        }
+        let meter = runtime.meter(pattern);
+        if let Some(meter) = &meter {
+            count(&meter.calls_in_progress);
+        }
+        self.routed = Some(Routed { pattern: pattern.clone(), meter });
+    }
+
+    pub(super) fn is_routed(&self) -> bool {
+        self.routed.is_some()
+    }
+
+    /// Makes the call count for the absent pattern that an error names, if any.
+    pub(super) fn note_miss(&mut self, runtime: &Runtime, error: &ActError) {
+        let ActError::NotFound { miss: Some(miss), .. } = error else { return };
+        match miss.reason {
+            Reason::Absent { .. } => {
+                self.route(runtime, &miss.pattern);
+                self.is_absent = true;
+            }
+            // That says nothing about the pattern's providers.
+            Reason::NotAtMember => self.routed = None,
+        }
+    }
+
+    /// Counts the call, with the error that its caller gets.
+    pub(super) fn count(mut self, runtime: &Runtime, begun: Instant, error: Option<&ActError>) {
+        let time = sync::now() - begun;
+        let counters = &runtime.counters;
+        counters.call_time.add(time);
+        count(&counters.calls);
+        if let Some(error) = error {
+            self.note_miss(runtime, error);
+            count(&counters.call_errors);
+            if self.routed.is_none() && matches!(error, ActError::NotFound { .. }) {
+                count(&counters.unmatched_calls);
+            }
+        }
+        let Some(Routed { pattern, meter: Some(meter) }) = &self.routed else { return };
+        if self.is_absent {
+            runtime.meters.set_missed(pattern);
+        }
+        let mut ended = meter.ended();
+        ended.calls += 1;
+        ended.call_time = ended.call_time.saturating_add(time);
+        if error.is_some() {
+            ended.call_errors += 1;
+        }
+        if self.is_absent {
+            ended.absent_calls += 1;
+        }
+    }
+}
+
+impl Drop for Routed {
+    fn drop(&mut self) {
+        if let Some(meter) = &self.meter {
+            uncount(&meter.calls_in_progress);
+        }
+    }
+}
