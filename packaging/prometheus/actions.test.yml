@@ -19,7 +19,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, pattern: "cmd:pdf"}
             exp_annotations:
-              summary: "Calls for cmd:pdf are failing, because it has no provider"
+              summary: "Calls for cmd:pdf find no provider"
               description: "`grapevine services` says who offered it last. Start a provider, or if it is gone for good, run `grapevine retire`."
       - {eval_time: 8m, alertname: GrapevineActionFails}
       - {eval_time: 11m15s, alertname: GrapevineActionAbsent}
@@ -45,8 +45,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, pattern: "cmd:pdf"}
             exp_annotations:
-              summary: "Most calls for cmd:pdf are failing"
-              description: "`grapevine route` lists its providers. Check their logs, and the errors that the callers get."
+              summary: "Calls for cmd:pdf keep failing"
+              description: "`grapevine route` lists its providers. Compare their `grapevine_service_pattern_request_errors_total`, and check their logs and the errors that the callers get."
       - {eval_time: 10m30s, alertname: GrapevineActionFails}
   - name: a rollout with a gap of 20 s, a canary that stops beside a fallback, and a pattern that nobody calls
     interval: 15s
@@ -97,3 +97,30 @@ tests:
       - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "1x10 stale _ _ 1x10"}
     promql_expr_test:
       - {expr: "count_over_time(ALERTS{alertstate='firing'}[15m])", eval_time: 24m, exp_samples: []}
+  - name: a burst of calls after their caller's restart, which has reset the counter
+    interval: 15s
+    input_series:
+      - {series: 'grapevine_info{job="shop", instance="a"}', values: "1x80"}
+      - {series: 'grapevine_service_pattern_absent{job="shop", instance="a", pattern="cmd:pdf"}', values: "_x60 1x20"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="a", pattern="cmd:pdf"}', values: "7x10 stale _x48 3x20"}
+      - {series: 'grapevine_uptime_seconds{job="shop", instance="b"}', values: "1000+15x58 5+15x21"}
+      - {series: 'grapevine_service_pattern_absent{job="shop", instance="b", pattern="cmd:mail"}', values: "_x60 1x20"}
+      - {series: 'grapevine_service_pattern_absent_calls_total{job="shop", instance="b", pattern="cmd:mail"}', values: "3x58 stale 3x20"}
+    promql_expr_test:
+      - expr: "count by (pattern) (ALERTS{alertname='GrapevineActionAbsent'})"
+        eval_time: 16m45s
+        exp_samples: [{labels: '{pattern="cmd:pdf"}', value: 1}, {labels: '{pattern="cmd:mail"}', value: 1}]
+  - name: a room fills up, which is normal for retirements
+    interval: 1m
+    input_series:
+      - {series: 'grapevine_service_route_room_used_ratio{job="shop", instance="a", room="records"}', values: "0.5 0.75 0.85 0.85"}
+      - {series: 'grapevine_service_route_room_used_ratio{job="shop", instance="a", room="retirements"}', values: "1x3"}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: GrapevineRouteRoomFillsUp}
+      - eval_time: 3m
+        alertname: GrapevineRouteRoomFillsUp
+        exp_alerts:
+          - exp_labels: {severity: warning, job: shop, room: records}
+            exp_annotations:
+              summary: "The room for records is 85% full"
+              description: "Run `grapevine retire` for the absent patterns in `grapevine services` that are gone for good, or end the drains in `grapevine members` that you no longer need."

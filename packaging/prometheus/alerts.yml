@@ -1,13 +1,13 @@
 # Prometheus alerts for agents that run with `--http`, and for applications that serve their node's
 # metrics. Add this file to `rule_files`. Use a separate scrape job for each cluster, and scrape
-# each member only once, at least every two minutes.
+# each member only once, every 15, 30 or 60 seconds.
 groups:
   - name: grapevine
     rules:
       - alert: GrapevineMemberDown
         # A member that has left and then can't start again is never reported as failed.
         expr: up == 0 and on (job) last_over_time(grapevine_info[1d])
-        # A single scrape that meets a restart can stand for two minutes.
+        # A single scrape that meets a restart can stand for a minute.
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -155,44 +155,119 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot record {{ $value }} pattern(s) that hide its actions"
           description: "If it restarts while they have no provider, their calls may run a less specific action. Its log names them, and says why."
+      - alert: GrapevineRouteRoomFillsUp
+        # Old retirements make way for new ones.
+        expr: max by (job, room) (grapevine_service_route_room_used_ratio{room!="retirements"}) > 0.8
+        labels: {severity: warning}
+        annotations:
+          summary: "The room for {{ $labels.room }} is {{ $value | humanizePercentage }} full"
+          description: "Run `grapevine retire` for the absent patterns in `grapevine services` that are gone for good, or end the drains in `grapevine members` that you no longer need."
+  - name: grapevine-actions
+    # An alert about calls begins only while the latest scrape still shows failures, and only if they
+    # began so long ago that a gap of 20 seconds can't explain them. `for` can't say that, because
+    # an average outlasts its outage, and a single scrape may have no calls.
+    interval: 15s
+    rules:
+      # `grapevine:failing` is 1 or 0 for each `cause`, and missing if the latest scrape had no calls.
+      # `irate(x) and x` leaves out the members that have gone since.
+      - record: grapevine:failing
+        labels: {cause: errors}
+        expr: >
+          sum by (job, pattern) (irate(grapevine_service_pattern_call_errors_total[150s])
+          and grapevine_service_pattern_call_errors_total unless grapevine_service_pattern_absent)
+          / (sum by (job, pattern) (irate(grapevine_service_pattern_call_duration_seconds_count[150s])
+          and grapevine_service_pattern_call_duration_seconds_count) > 0) > bool 0.5
+      - record: grapevine:failing
+        labels: {cause: provider_errors}
+        expr: >
+          sum by (job, pattern) (irate(grapevine_service_pattern_request_errors_total[150s])
+          and grapevine_service_pattern_request_errors_total)
+          / (sum by (job, pattern) (irate(grapevine_service_pattern_request_duration_seconds_count[150s])
+          and grapevine_service_pattern_request_duration_seconds_count) > 0) > bool 0.5
+      - record: grapevine:failing
+        # Nobody else sees one provider among many fail its one-way messages.
+        labels: {cause: one_provider_errors}
+        expr: >
+          (irate(grapevine_service_pattern_request_errors_total[150s])
+          and grapevine_service_pattern_request_errors_total)
+          / (irate(grapevine_service_pattern_request_duration_seconds_count[150s]) > 0) > bool 0.5
+      - record: grapevine:moves:irate
+        expr: >
+          sum by (job, pattern) (irate(grapevine_service_pattern_moved_calls_total[150s])
+          and grapevine_service_pattern_moved_calls_total)
+      - record: grapevine:failing
+        labels: {cause: moves}
+        expr: >
+          grapevine:moves:irate / ((grapevine:moves:irate
+          + sum by (job, pattern) (irate(grapevine_service_pattern_call_duration_seconds_count[150s])
+          and grapevine_service_pattern_call_duration_seconds_count) or grapevine:moves:irate) > 0)
+          > bool 0.05
+      - record: grapevine:failing
+        labels: {cause: all_calls}
+        expr: >
+          (irate(grapevine_service_call_errors_total[150s]) and grapevine_service_call_errors_total)
+          / (irate(grapevine_service_calls_total[150s]) > 0) > bool 0.05
+      - record: grapevine:failing
+        # This is never 0, so that it adds up if a provider keeps crashing. A counter can begin with
+        # its first failure, which `increase` would miss. It is new if its member is, or if it was
+        # missing five minutes ago for another reason than a failed scrape.
+        labels: {cause: absence}
+        expr: >
+          grapevine_service_pattern_absent and (
+          increase(grapevine_service_pattern_absent_calls_total[5m]) > 0
+          or (grapevine_service_pattern_absent_calls_total > 0
+          and on (job, instance) grapevine_uptime_seconds < 300)
+          or (grapevine_service_pattern_absent_calls_total > 0
+          unless grapevine_service_pattern_absent_calls_total offset 5m
+          unless (last_over_time(grapevine_service_pattern_absent_calls_total[1d] offset 5m)
+          unless on (job, instance) grapevine_info offset 5m)))
+      - record: grapevine:failing_since
+        # Failures end with a healthy scrape, or with more than a minute without calls.
+        expr: >
+          (grapevine:failing_since or grapevine:failing * time())
+          and last_over_time(grapevine:failing[70s]) == 1
+      - record: grapevine:scrape_interval_seconds
+        expr: >
+          min by (job) (
+          idelta(grapevine_service_pattern_call_duration_seconds_count[150s])
+          / irate(grapevine_service_pattern_call_duration_seconds_count[150s]) > 0
+          or idelta(grapevine_service_pattern_request_duration_seconds_count[150s])
+          / irate(grapevine_service_pattern_request_duration_seconds_count[150s]) > 0)
+      - record: grapevine:outage
+        # A gap shows in a counter for its own length and up to two scrape intervals, but in a gauge
+        # only for the one scrape that meets it.
+        expr: >
+          grapevine:failing == 1 and (
+          time() - grapevine:failing_since{cause="absence"} > 70
+          or time() - grapevine:failing_since{cause="all_calls"} > 145
+          or time() - grapevine:failing_since{cause!~"absence|all_calls"}
+          > on (job) group_left () 2 * grapevine:scrape_interval_seconds + 25)
+          or (grapevine:outage and grapevine:failing_since)
+      - alert: GrapevineActionAbsent
+        expr: count by (job, pattern) (grapevine:outage{cause="absence"})
+        labels: {severity: warning}
+        annotations:
+          summary: "Calls for {{ $labels.pattern }} find no provider"
+          description: "`grapevine services` says who offered it last. Start a provider, or if it is gone for good, run `grapevine retire`."
+      - alert: GrapevineActionFails
+        expr: count by (job, pattern) (grapevine:outage{cause=~".*errors"})
+        labels: {severity: warning}
+        annotations:
+          summary: "Calls for {{ $labels.pattern }} keep failing"
+          description: "`grapevine route` lists its providers. Compare their `grapevine_service_pattern_request_errors_total`, and check their logs and the errors that the callers get."
+      - alert: GrapevineCallsMoveToFallback
+        expr: count by (job, pattern) (grapevine:outage{cause="moves"})
+        labels: {severity: warning}
+        annotations:
+          summary: "Calls for {{ $labels.pattern }} keep moving to a fallback"
+          description: "Its providers refuse them or can't be reached. `grapevine route` lists them. Check their logs, and drain or stop a broken one."
       - alert: GrapevineCallsFail
-        expr: rate(grapevine_service_call_errors_total[5m]) / rate(grapevine_service_calls_total[5m]) > 0.05
-        for: 5m
+        # Once it fires, a single good scrape doesn't end it.
+        expr: >
+          rate(grapevine_service_call_errors_total[150s]) / rate(grapevine_service_calls_total[150s]) > 0.05
+          and on (job, instance)
+          (grapevine:outage{cause="all_calls"} or ALERTS{alertname="GrapevineCallsFail"})
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of calls from {{ $labels.instance }} are failing"
-          description: "Check its log. Calls that nobody offers an action for only appear with `grapevine::calls` at the level debug, and errors that handlers return aren't logged."
-  - name: grapevine-actions
-    # With Prometheus's default of a minute, these would take too long to fire.
-    interval: 15s
-    rules:
-      - alert: GrapevineActionAbsent
-        # The counter of a pattern that was never called begins with its first failure, which
-        # `increase` alone would miss. The last line catches a provider that keeps crashing.
-        expr: >
-          count by (job, pattern) (grapevine_service_pattern_absent and (
-          increase(grapevine_service_pattern_absent_calls_total[5m]) > 0
-          or (grapevine_service_pattern_absent_calls_total > 0
-          unless last_over_time(grapevine_service_pattern_absent_calls_total[1d] offset 5m)))
-          or increase(grapevine_service_pattern_absent_calls_total[1m]) > 0)
-        # One scrape that meets a restart can stand for a minute.
-        for: 75s
-        labels: {severity: warning}
-        annotations:
-          summary: "Calls for {{ $labels.pattern }} are failing, because it has no provider"
-          description: "`grapevine services` says who offered it last. Start a provider, or if it is gone for good, run `grapevine retire`."
-      - alert: GrapevineActionFails
-        # The share of errors is that of the latest scrape, so that a burst ends early. Only if that
-        # had no calls is it that of two minutes.
-        expr: >
-          (sum by (job, pattern) (irate(grapevine_service_pattern_call_errors_total[2m]))
-          / (sum by (job, pattern) (irate(grapevine_service_pattern_call_duration_seconds_count[2m])) > 0)
-          or sum by (job, pattern) (rate(grapevine_service_pattern_call_errors_total[2m]))
-          / sum by (job, pattern) (rate(grapevine_service_pattern_call_duration_seconds_count[2m]))) > 0.5
-          and sum by (job, pattern) (increase(grapevine_service_pattern_call_errors_total[2m])
-          - increase(grapevine_service_pattern_absent_calls_total[2m])) > 2.5
-        for: 1m
-        labels: {severity: warning}
-        annotations:
-          summary: "Most calls for {{ $labels.pattern }} are failing"
-          description: "`grapevine route` lists its providers. Check their logs, and the errors that the callers get."
+          description: "`grapevine stats` shows their patterns, and counts those that match none. Its log only names the latter with `grapevine::calls` at the level debug."
