@@ -110,16 +110,19 @@ fn escape_in_json(json: String, [first, second, third]: [u8; 3]) -> String {
     if copied == 0 { json } else { shown + &json[copied..] }
 }
 
-/// Formats a duration in at most two units.
+/// Formats a duration in at most two units, rounded to the smaller one. Use it for a time that is
+/// left, because [`age`] would cut a TTL of two hours down to one as soon as it has started.
 pub fn duration(time: Duration) -> String {
     let seconds = whole_seconds(time);
+    let minutes = seconds.saturating_add(30) / 60;
+    let hours = seconds.saturating_add(1_800) / 3_600;
     match seconds {
         _ if time < Duration::from_secs(1) => format!("{} ms", time.as_millis()),
         _ if time < Duration::from_millis(9_950) => format!("{:.1} s", time.as_secs_f64()),
         0..60 => format!("{seconds} s"),
         60..3_600 => format!("{} min {} s", seconds / 60, seconds % 60),
-        3_600..86_400 => format!("{} h {} min", seconds / 3_600, seconds / 60 % 60),
-        _ => format!("{} d {} h", seconds / 86_400, seconds / 3_600 % 24),
+        _ if minutes < 24 * 60 => format!("{} h {} min", minutes / 60, minutes % 60),
+        _ => format!("{} d {} h", hours / 24, hours % 24),
     }
 }
 
@@ -128,7 +131,7 @@ fn whole_seconds(time: Duration) -> u64 {
     time.saturating_add(Duration::from_millis(500)).as_secs()
 }
 
-/// Formats an age in one unit.
+/// Formats an age in one unit, rounded down.
 pub fn age(time: Duration) -> String {
     let seconds = whole_seconds(time);
     match seconds {
@@ -221,6 +224,12 @@ mod tests {
     }
 
     #[test]
+    fn ttl_that_has_just_started_reads_as_it_was_given() {
+        let left = [7_200, 86_400, 172_800].map(|ttl| duration(Duration::from_secs(ttl - 3)));
+        assert_eq!(left, ["2 h 0 min", "1 d 0 h", "2 d 0 h"]);
+    }
+
+    #[test]
     fn numbers_are_short() {
         let shown = [0, 999, 1_000, 9_999, 99_999, 999_400, 999_600, u64::MAX].map(bytes);
         assert_eq!(
@@ -235,7 +244,7 @@ mod tests {
         assert_eq!(short.map(age), short.map(duration));
         assert_eq!(duration(Duration::from_micros(999_999)), "999 ms");
         let long = [59_999, 3_700_000, 90_000_000].map(Duration::from_millis);
-        assert_eq!(long.map(duration), ["1 min 0 s", "1 h 1 min", "1 d 1 h"]);
+        assert_eq!(long.map(duration), ["1 min 0 s", "1 h 2 min", "1 d 1 h"]);
         assert_eq!(long.map(age), ["1 min", "1 h", "1 d"]);
         assert_eq!(
             [0.0, 8.04, 99.94, 99.96, 999.4, 1e7].map(phi),

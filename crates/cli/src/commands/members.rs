@@ -96,7 +96,7 @@ impl Columns {
 fn drain(drained: &Object) -> String {
     let mut text = "drained".to_owned();
     if let Some(ttl) = drained.get("ttl_ms").as_u64() {
-        text += &format!(" for another {}", plain::age(Duration::from_millis(ttl)));
+        text += &format!(" for another {}", plain::duration(Duration::from_millis(ttl)));
     }
     if let Some(note) = drained.text("note") {
         text += &format!(" ({})", printable(&note));
