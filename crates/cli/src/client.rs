@@ -95,7 +95,8 @@ impl Client {
         let path = control.map_or_else(place::find_control_socket, Path::to_owned);
         let stream = place::connect(&path).map_err(|error| cannot_connect(&path, &error))?;
         let failed = |error: io::Error| {
-            Failure::Failed(format!("cannot talk to the agent at {}: {error}", path.display()))
+            let text = format!("cannot talk to the agent at {}: {error}", path.display());
+            failure_for(&unsent_error(&text))
         };
         let lines = Lines::new(stream.try_clone().map_err(failed)?, MAX_REPLY_BYTES);
         let mut client = Client { path, stream, lines, check: Check::Due };
@@ -188,7 +189,7 @@ impl Client {
         if !health.has("error") {
             let path = self.path.display();
             let text = format!("the agent at {path} is too old for this CLI; upgrade the agent");
-            health = unsent_reply(&Failure::Refused(text));
+            health = error_reply(&unsent_error(&text));
         }
         self.check = Check::Failed(health.clone());
         Ok(health)
@@ -268,9 +269,10 @@ impl Client {
     pub fn line(&mut self) -> Result<Option<Object>, Failure> {
         let path = self.path.display();
         let foreign = |why: String| {
-            Failure::Failed(format!(
+            let text = format!(
                 "{path} does not speak the line protocol ({why}); is it another program's socket?"
-            ))
+            );
+            failure_for(&ReplyError::new("no_agent", text))
         };
         match self.lines.next() {
             Ok(Some(Line::Bytes(bytes))) => {
@@ -298,18 +300,24 @@ impl Client {
 
     /// The failure to report when the agent has closed the connection.
     pub fn gone(&self) -> Failure {
-        Failure::Failed(format!("the agent at {} has stopped", self.path.display()))
+        self.unanswered(format!("the agent at {} has stopped", self.path.display()))
     }
 
     fn broken(&self, error: &io::Error) -> Failure {
         let path = self.path.display();
         match error.kind() {
-            ErrorKind::WouldBlock | ErrorKind::TimedOut => Failure::Failed(format!(
+            ErrorKind::WouldBlock | ErrorKind::TimedOut => self.unanswered(format!(
                 "the agent at {path} is not responding; check whether its process is suspended"
             )),
             ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => self.gone(),
-            _ => Failure::Failed(format!("cannot talk to the agent at {path}: {error}")),
+            _ => self.unanswered(format!("cannot talk to the agent at {path}: {error}")),
         }
+    }
+
+    fn unanswered(&self, text: String) -> Failure {
+        // Until the check has passed, only reads are sent.
+        let not_run = !matches!(self.check, Check::Passed);
+        failure_for(&ReplyError { not_run, ..ReplyError::new("no_agent", text) })
     }
 }
 
@@ -334,8 +342,16 @@ pub fn error_reply(error: &ReplyError) -> Object {
 
 /// The reply for a call or a message that never reached an agent.
 pub fn unsent_reply(failure: &Failure) -> Object {
-    let error = ReplyError::new("no_agent", failure.text().unwrap_or_default());
-    error_reply(&ReplyError { not_run: true, ..error })
+    error_reply(&unsent_error(failure.text().unwrap_or_default()))
+}
+
+fn unsent_error(text: &str) -> ReplyError {
+    ReplyError { not_run: true, ..ReplyError::new("no_agent", text) }
+}
+
+/// The failure for an error that the CLI has found itself.
+pub fn failure_for(error: &ReplyError) -> Failure {
+    Failure::Request { text: error.message.clone(), error: Field::of(error).0, is_final: false }
 }
 
 /// Reads one field of a reply.
@@ -350,9 +366,9 @@ pub fn field_of<T: DeserializeOwned>(reply: Object, field: &str) -> Result<T, Fa
 
 /// Converts the error in a reply.
 pub fn refused(error: &Object) -> Failure {
-    let message = error.text("message").unwrap_or_default();
+    let text = error.text("message").unwrap_or_default();
     let is_temporary = TEMPORARY.iter().any(|code| error.get("code") == *code);
-    if is_temporary { Failure::Failed(message) } else { Failure::Refused(message) }
+    Failure::Request { text, error: error.to_string(), is_final: !is_temporary }
 }
 
 /// Returns a line without the white space around it. A `RawValue` would refuse some stored values.
@@ -386,7 +402,7 @@ fn cannot_connect(path: &Path, error: &io::Error) -> Failure {
     let example = place::other_control(path)
         .map_or(String::new(), |other| format!(", such as {}", other.display()));
     let path = path.display();
-    Failure::Failed(match error.kind() {
+    let text = match error.kind() {
         ErrorKind::NotFound => {
             format!(
                 "there is no control socket {path}; start an agent with `grapevine agent`, or set \
@@ -401,12 +417,12 @@ fn cannot_connect(path: &Path, error: &io::Error) -> Failure {
             "no agent is listening at {path}; if it has crashed, start it again with `grapevine \
              agent`"
         ),
-        ErrorKind::PermissionDenied => {
-            return Failure::Refused(format!(
-                "no access to {path}: the agent belongs to another user, who can give your group \
-                 access with --control-group"
-            ));
-        }
+        ErrorKind::PermissionDenied => format!(
+            "no access to {path}: the agent belongs to another user, who can give your group \
+             access with --control-group"
+        ),
         _ => format!("cannot connect to {path}: {error}"),
-    })
+    };
+    let is_final = error.kind() == ErrorKind::PermissionDenied;
+    Failure::Request { error: Field::of(&unsent_error(&text)).0, text, is_final }
 }

@@ -17,8 +17,14 @@ pub const DROPPED_WORK: &str = "the agent has stopped without finishing all call
 pub enum Failure {
     /// A usage error. The exit status is 2.
     Usage(String),
-    /// The agent rejected a request, and would do so again. The exit status is 1.
-    Refused(String),
+    /// A request was rejected, or got no reply. The exit status is 1.
+    Request {
+        text: String,
+        /// The error as JSON, in the form of the line protocol.
+        error: String,
+        /// Whether a retry would fail in the same way.
+        is_final: bool,
+    },
     /// Another process holds an address, a directory or a control socket. The exit status is 1.
     InUse(String),
     /// The condition of a write doesn't hold. The exit status is 3.
@@ -39,7 +45,7 @@ impl Failure {
     pub fn text(&self) -> Option<&str> {
         match self {
             Failure::Usage(text)
-            | Failure::Refused(text)
+            | Failure::Request { text, .. }
             | Failure::InUse(text)
             | Failure::Conflict(text)
             | Failure::Failed(text) => Some(text),

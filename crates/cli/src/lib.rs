@@ -42,6 +42,7 @@ use std::io::Write;
 use clap::CommandFactory;
 
 use args::{Args, Command};
+use commands::json_output;
 use failure::Failure;
 pub use place::{check_control, find_control_socket};
 
@@ -56,7 +57,7 @@ pub fn main(words: Vec<OsString>) -> u8 {
         Command::Agent(_) => drop(logging::start()),
         _ => logging::of_environment("warn").init(),
     }
-    let ended = run(args.command);
+    let ended = run(args);
     // This also makes room for the error.
     let is_read = logging::flush();
     let Err(failure) = ended else { return 0 };
@@ -67,8 +68,8 @@ pub fn main(words: Vec<OsString>) -> u8 {
     status
 }
 
-fn run(command: Command) -> Result<(), Failure> {
-    match command {
+fn run(args: Args) -> Result<(), Failure> {
+    match args.command {
         Command::Agent(_) => agent::run(),
         Command::Completions { shell } => {
             let mut script = Vec::new();
@@ -76,6 +77,7 @@ fn run(command: Command) -> Result<(), Failure> {
             Ok(std::io::stdout().write_all(&script)?)
         }
         Command::Version => Ok(write!(std::io::stdout(), "{}", Args::command().render_version())?),
+        other if args.json => commands::run(other).inspect_err(json_output::print_failure),
         other => commands::run(other),
     }
 }

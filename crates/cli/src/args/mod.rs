@@ -15,7 +15,7 @@ use std::borrow::Cow;
 use std::ffi::OsString;
 use std::sync::OnceLock;
 
-use clap::{CommandFactory, FromArgMatches, Parser};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser};
 
 use crate::help;
 pub use agent::AgentArgs;
@@ -40,6 +40,9 @@ pub use shared::{DecisionArgs, SharedCommand, SharedWriteArgs, WithheldArgs, Wit
 pub struct Args {
     #[command(subcommand)]
     pub command: Command,
+    /// Whether the command has `--json`.
+    #[arg(skip)]
+    pub json: bool,
 }
 
 /// The command-line arguments. Under Python, these differ from the process's own arguments.
@@ -62,8 +65,17 @@ impl Args {
         let mut command = Args::definition();
         WORDS.get_or_init(|| move_options_after_command(&command, words));
         let matches = command.try_get_matches_from_mut(Args::words());
-        let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
+        let args = matches.and_then(|matches| {
+            Ok(Args { json: has_json(&matches), ..Args::from_arg_matches(&matches)? })
+        });
         args.unwrap_or_else(|error| exit_with(&error.format(&mut command)))
+    }
+}
+
+fn has_json(matches: &ArgMatches) -> bool {
+    match matches.subcommand() {
+        Some((_, subcommand)) => has_json(subcommand),
+        None => matches!(matches.try_get_one("json"), Ok(Some(&true))),
     }
 }
 

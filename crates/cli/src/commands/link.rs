@@ -72,7 +72,9 @@ impl Link {
         let mut client = match Client::connect(self.control()) {
             Ok(client) => client,
             // A restarted agent's socket is private for a moment, before its group gets access.
-            Err(failure @ Failure::Refused(_)) if !self.has_connected => return Err(failure),
+            Err(failure @ Failure::Request { is_final: true, .. }) if !self.has_connected => {
+                return Err(failure);
+            }
             Err(failure) => {
                 self.retry_after(&failure);
                 return Ok(false);
@@ -82,7 +84,7 @@ impl Link {
         self.has_connected = true;
         match start(&mut client) {
             Ok(()) => self.state = State::Open(client),
-            Err(failure @ Failure::Refused(_)) => return Err(failure),
+            Err(failure @ Failure::Request { is_final: true, .. }) => return Err(failure),
             Err(failure) => self.retry_after(&failure),
         }
         Ok(self.client().is_some())

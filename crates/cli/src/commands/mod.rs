@@ -6,6 +6,7 @@ mod discovery;
 mod drain;
 pub mod filter;
 mod history;
+pub mod json_output;
 mod keyring;
 mod link;
 mod members;
@@ -79,10 +80,8 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Find { prefix, key, client } => find(prefix, key, &client),
         Command::Keys { member, client } => show(&client, "keys", &[("peer", member.into())], keys),
         Command::Set { key, value, ttl, client } => {
-            let mut fields = vec![
-                ("key", key.as_str().into()),
-                ("value", values::read_for(&key, value, client.json)?),
-            ];
+            let mut fields =
+                vec![("key", key.as_str().into()), ("value", values::read_for(&key, value)?)];
             fields.extend(ttl.map(|ttl| ("ttl_ms", whole_milliseconds(ttl).into())));
             let mut agent = Client::connect(client.agent.control.as_deref())?;
             let reply = agent.exchange("set", &fields)?;
@@ -94,9 +93,7 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Events(args) => streams::print(Stream::Events, &args),
         Command::Watch { args, linger } => watch(MemberView::new(linger)?, &args),
         Command::Shared(command) => shared::run(command),
-        Command::Publish { topic, value, client } => {
-            publish(topic, values::read(value, client.json)?, &client)
-        }
+        Command::Publish { topic, value, client } => publish(topic, values::read(value)?, &client),
         Command::Subscribe { topic, client } => {
             streams::print(Stream::Messages { topic: &topic }, &client)
         }
@@ -145,7 +142,7 @@ fn print(
     }
     let failure = reply.object("error").as_ref().map(failure);
     let lines = match (args.json, &failure) {
-        (true, _) => vec![printable_json(reply.to_string())],
+        (true, _) => vec![json_output::reply_line(&reply)],
         (false, Some(_)) => Vec::new(),
         (false, None) => lines(&reply),
     };

@@ -10,11 +10,11 @@ use grapevine_embed::value_from_text;
 use super::scope::Scope;
 use super::{json_of, note, plain_text, print, shown};
 use crate::args::{GetArgs, ValueArgs};
-use crate::client::{Client, Field};
+use crate::client::{Client, Field, failure_for};
 use crate::failure::Failure;
 use crate::input;
 use crate::json_text::{self, Object};
-use crate::protocol::{ReplyError, line};
+use crate::protocol::ReplyError;
 
 /// The most to read from standard input. No setting allows a larger value.
 const MAX_INPUT_MIB: u64 = 16;
@@ -55,25 +55,18 @@ impl From<Error> for Refusal {
 
 /// Returns the value that the user has given, as JSON for a request. With `--json`, a value that is
 /// too large for any agent gets the error reply that a slightly smaller one would.
-pub fn read(args: ValueArgs, prints_json: bool) -> Result<Field, Failure> {
+pub fn read(args: ValueArgs) -> Result<Field, Failure> {
     match given(&args) {
         Ok(value) => Ok(Field::of(&value)),
         Err(Refusal::Other(failure)) => Err(failure),
-        Err(Refusal::TooLarge(error)) => {
-            if prints_json {
-                // The command fails, whether or not anyone reads the reply.
-                let reply = line(&serde_json::json!({"error": error}));
-                let _ = io::stdout().write_all(reply.as_bytes());
-            }
-            Err(Failure::Refused(error.message))
-        }
+        Err(Refusal::TooLarge(error)) => Err(failure_for(&error)),
     }
 }
 
 /// Reads the value for a key.
-pub fn read_for(key: &str, args: ValueArgs, prints_json: bool) -> Result<Field, Failure> {
+pub fn read_for(key: &str, args: ValueArgs) -> Result<Field, Failure> {
     check_is_one_entry(key, &args)?;
-    read(args, prints_json)
+    read(args)
 }
 
 /// Fails if the two arguments look like `a=1 b=2`.

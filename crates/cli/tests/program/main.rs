@@ -26,6 +26,7 @@ mod http;
 #[cfg(target_os = "linux")]
 mod idle;
 mod joining;
+mod json_failures;
 mod keys;
 mod later_versions;
 mod many_agents;

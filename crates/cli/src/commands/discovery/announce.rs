@@ -23,7 +23,7 @@ const NAME_CHECK_PERIOD: Duration = Duration::from_secs(1);
 pub fn run(args: AnnounceArgs) -> Result<(), Failure> {
     let mut check = Check::new(&args)?;
     let mut announcer = Announcer {
-        value: values::read_for(&args.key, args.value, false)?,
+        value: values::read_for(&args.key, args.value)?,
         key: args.key,
         link: Link::new(args.agent.control)?,
         stamp: None,
