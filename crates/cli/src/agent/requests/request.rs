@@ -283,7 +283,16 @@ impl<'a> Unparsed<'a> {
     }
 
     fn is_shared_write(&self) -> bool {
-        matches!(self.kind, Ok(Kind::SharedSet | Kind::SharedDelete | Kind::SharedImport))
+        matches!(
+            self.kind,
+            Ok(Kind::SharedSet
+                | Kind::SharedDelete
+                | Kind::SharedImport
+                | Kind::SharedImportRecords
+                | Kind::Retire
+                | Kind::DrainMember
+                | Kind::UndrainMember)
+        )
     }
 
     /// The code that the request would get if it were too large, but just fit into a line.

@@ -65,20 +65,20 @@ impl Query for Route {
 
 pub fn retire(Retire { pattern, timeout_ms, deadline_ms }: Retire) -> Outcome {
     write_in_time(timeout_ms, deadline_ms, move |service| {
-        service.retire(pattern).map(|()| Reply::Retired { known: true })
+        service.retire(pattern).map(|()| Reply::Retired { known: true }).map_err(with_outcome)
     })
 }
 
 pub fn drain(DrainMember { peer, note, ttl_ms, timeout_ms, deadline_ms }: DrainMember) -> Outcome {
     let drain = Drained { note, ttl: ttl_ms.map(Duration::from_millis) };
     write_in_time(timeout_ms, deadline_ms, move |service| {
-        service.drain_member(peer, drain).map(|name| Reply::Named { name })
+        service.drain_member(peer, drain).map(|name| Reply::Named { name }).map_err(with_outcome)
     })
 }
 
 pub fn undrain(UndrainMember { peer, timeout_ms, deadline_ms }: UndrainMember) -> Outcome {
     write_in_time(timeout_ms, deadline_ms, move |service| {
-        service.undrain_member(peer).map(|name| Reply::Named { name })
+        service.undrain_member(peer).map(|name| Reply::Named { name }).map_err(with_outcome)
     })
 }
 
@@ -94,11 +94,24 @@ pub fn import_records(import: ImportRecords) -> Outcome {
     })
 }
 
+/// Converts the error of a retirement or a drain, and marks it if nothing was written.
+fn with_outcome(error: Error) -> ReplyError {
+    match error {
+        Error::NotReplicated { .. }
+        | Error::NotSaved { .. }
+        | Error::ThreadPanicked { .. }
+        | Error::Stopped
+        // A retirement deletes records after it has written its mark.
+        | Error::Overloaded { .. } => error.into(),
+        refusal => ReplyError::from(refusal).unwritten(),
+    }
+}
+
 /// Makes a write after the join, unless its client has given up by then.
 fn write_in_time(
     timeout_ms: Option<u64>,
     deadline_ms: Option<u64>,
-    write: impl FnOnce(&Service) -> Result<Reply, Error> + Send + 'static,
+    write: impl FnOnce(&Service) -> Result<Reply, ReplyError> + Send + 'static,
 ) -> Outcome {
     Outcome::wait(move |agent, client| {
         let patience = client.time_left(wait_time(timeout_ms)).min(time_until(deadline_ms));
@@ -107,6 +120,6 @@ fn write_in_time(
         if client.is_gone() {
             return Err(ReplyError::new("timed_out", "the request was canceled").unwritten());
         }
-        Ok(write(&agent.service)?)
+        write(&agent.service)
     })
 }

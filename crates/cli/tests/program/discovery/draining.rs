@@ -128,3 +128,19 @@ fn drain_does_not_start_after_its_deadline() {
     host.connect().refused("timed_out", request);
     assert!(!run(&host, &["members"]).contains("DRAIN"));
 }
+
+#[test]
+fn refused_drain_or_retirement_says_that_nothing_was_written() {
+    let host = Host::running("web-1", None);
+    let requests = [
+        ("unknown_peer", json!({"do": "drain_member", "peer": "web-2"})),
+        ("unknown_peer", json!({"do": "undrain_member", "peer": "web-2"})),
+        ("note_too_long", json!({"do": "drain_member", "peer": "web-1", "note": "n".repeat(200)})),
+        ("unknown_pattern", json!({"do": "retire", "pattern": "cmd:never"})),
+        ("bad_request", json!({"do": "retire"})),
+    ];
+    for (code, request) in requests {
+        let error = host.connect().ask(request)["error"].take();
+        assert!(error["code"] == code && error["not_run"] == true, "{code}: {error}");
+    }
+}
