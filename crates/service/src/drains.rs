@@ -14,6 +14,9 @@ use crate::rooms::Room;
 use crate::route_keys::key_for;
 use crate::sync::{AtomicBool, Ordering};
 
+/// No pattern is written with a `#` outside quotes.
+const PREFIX: &str = "#drain/";
+
 /// Writes drains, and tells the directory which members are drained.
 pub(crate) struct Drains {
     node: Node,
@@ -46,6 +49,20 @@ impl Drained {
     pub fn of(node: &Node, name: &Name) -> Option<Drained> {
         let entry = node.shared().entry_so_far(&key_of(name))?;
         drained_in(&entry).map(|_| Drained { note: entry.note, ttl: entry.ttl })
+    }
+
+    /// Returns every drain that a node knows, by the member's name.
+    pub fn all(node: &Node) -> BTreeMap<Name, Drained> {
+        let snapshot = node.shared().snapshot_so_far(&Drained::key_prefix());
+        let drain = |entry: SharedEntry| {
+            Some((drained_in(&entry)?, Drained { note: entry.note, ttl: entry.ttl }))
+        };
+        snapshot.entries().filter_map(drain).collect()
+    }
+
+    /// Returns the prefix of the shared keys that hold drains.
+    pub fn key_prefix() -> String {
+        key_for(PREFIX)
     }
 }
 
@@ -101,8 +118,7 @@ impl Drains {
         if self.count() >= places && !self.directory.is_drained(&name) {
             return Err(Error::routes_full(format!(
                 "{name} was not drained, because the room for {places} drains is full; use \
-                 `grapevine undrain` on members that are gone, which `grapevine shared list \
-                 'grapevine/.routes/#drain/'` shows"
+                 `grapevine undrain` on members that are gone, which `grapevine members` lists"
             )));
         }
         let mut edit = self.shared.edit_route(&key);
@@ -131,7 +147,6 @@ fn drained_in(entry: &SharedEntry) -> Option<Name> {
     (key_of(&name) == *entry.key).then_some(name)
 }
 
-/// No pattern is written with a `#` outside quotes.
 fn key_of(name: &Name) -> String {
-    key_for(&format!("#drain/{name}"))
+    key_for(&format!("{PREFIX}{name}"))
 }

@@ -266,9 +266,11 @@ pub enum Command {
     /// Take a member out of service, from any host.
     ///
     /// Its calls go to other providers of the same pattern, and its agent withdraws the announced
-    /// keys under service/. The command lists the patterns and keys that still depend on it.
+    /// keys under service/. The command lists the patterns and keys that still depend on it,
+    /// and the other members on its host that offer actions. It doesn't wait for running calls.
     ///
-    /// The drain goes by name, so it outlasts a restart. It ends with `undrain` or its --ttl.
+    /// The drain goes by name, so it outlasts a restart. It ends with `undrain`, `forget` or
+    /// its --ttl.
     Drain {
         /// The member's name or ADDRESS:PORT.
         member: String,
@@ -290,6 +292,8 @@ pub enum Command {
         client: ClientArgs,
     },
     /// Make every member forget a failed or departed peer, along with its map.
+    ///
+    /// This also ends the peer's drain, even if the cluster has already forgotten the peer.
     Forget {
         /// The member's name or ADDRESS:PORT.
         member: String,

@@ -1,6 +1,8 @@
 //! The `drain` and `undrain` commands.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -21,6 +23,10 @@ use crate::protocol::SERVICE_PREFIX;
 const WITHDRAWAL_TIME: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(20);
 
+const RUNNING_CALLS: &str = "It may still be running calls. To see them, check RUNNING in `grapevine \
+                             stats` on that member, or its metric \
+                             grapevine_service_pattern_requests_in_progress.";
+
 /// Takes a member out of service, and reports what still depends on it.
 pub fn drain(
     member: &str,
@@ -33,24 +39,36 @@ pub fn drain(
     }
     let text = text.filter(|text| !text.is_empty());
     let signature = signed(&user_name(), text).map_err(|error| Failure::Failed(error.message))?;
-    let mut client = Client::connect(args.agent.control.as_deref())?;
-    let before = service_keys(&mut client)?;
     let fields = vec![
         ("peer", member.into()),
         ("note", signature.into()),
         ("ttl_ms", ttl.map(whole_milliseconds).into()),
     ];
-    let mut reply = write::run(&args.agent, ROUTE_TIMEOUT, |it| it.write("drain_member", fields));
-    let Some(name) = reply.text("name") else {
+    let (sender, receiver) = mpsc::channel();
+    let mut reply = write::run(&args.agent, ROUTE_TIMEOUT, move |writer| {
+        let timeout = ("timeout_ms", whole_milliseconds(writer.time_left()).into());
+        let found =
+            writer.client.exchange("find", &[("prefix", SERVICE_PREFIX.into()), timeout])?;
+        if found.has("error") {
+            return Ok(found);
+        }
+        // Nobody receives this if the command has given up.
+        let _ = sender.send((writer.client.path().to_owned(), keys_in(&found)));
+        writer.write("drain_member", fields)
+    });
+    let (Some(name), Ok((control, before))) = (reply.text("name"), receiver.try_recv()) else {
         return print(args, reply, refused, nothing);
     };
-    let remains = Remains::find(&mut client, &name, &before).map_err(|failure| {
+    let remains = Client::connect(Some(&control))
+        .and_then(|mut client| Remains::find(&mut client, &name, &before));
+    let remains = remains.map_err(|failure| {
         let problem = failure.text().unwrap_or_default();
         Failure::Failed(format!("{name} is drained, but what depends on it is unknown: {problem}"))
     })?;
     reply.insert("sole_patterns", Field::of(&remains.sole_patterns).0);
     reply.insert("remaining_keys", Field::of(&remains.remaining_keys).0);
     reply.insert("sole_keys", Field::of(&remains.sole_keys).0);
+    reply.insert("same_ip_members", Field::of(&remains.same_ip_members).0);
     print(args, reply, refused, |_| remains.lines(&name))?;
     for key in &remains.sole_keys {
         note(&printable(&format!("no other host in service has the key `{key}`")));
@@ -75,6 +93,8 @@ struct Remains {
     remaining_keys: BTreeSet<String>,
     /// Its keys under that prefix, withdrawn or not, that no member in service has.
     sole_keys: BTreeSet<String>,
+    /// The members in service that offer actions at its IP address, and so would stop with its host.
+    same_ip_members: BTreeSet<String>,
 }
 
 /// A member's name, and one of its keys or patterns.
@@ -118,6 +138,7 @@ impl Remains {
             sole_patterns,
             sole_keys: without_others(&of_member(before) | &remaining_keys, &keys),
             remaining_keys,
+            same_ip_members: &providers_beside(name, &members, &services) - &drained,
         })
     }
 
@@ -132,13 +153,35 @@ impl Remains {
                 "It still has these keys, which weren't announced through an up-to-date agent:",
                 &self.remaining_keys,
             ),
+            (
+                "These members at the same IP address offer actions, and aren't drained:",
+                &self.same_ip_members,
+            ),
         ];
         for (title, items) in lists.into_iter().filter(|(_, items)| !items.is_empty()) {
             lines.push(title.to_owned());
             lines.extend(items.iter().map(|item| format!("  {item}")));
         }
+        lines.push(RUNNING_CALLS.to_owned());
         lines.iter().map(|line| printable(line)).collect()
     }
+}
+
+/// Returns the other members that offer actions at a member's IP address. A loopback address
+/// doesn't count, because the whole cluster is on one host then.
+fn providers_beside(name: &str, members: &Object, services: &Object) -> BTreeSet<String> {
+    let ip_of = |it: &Object| Some(it.text("peer")?.parse::<SocketAddr>().ok()?.ip());
+    // An earlier member with this name may still be listed, at another address.
+    let member = members
+        .objects("members")
+        .filter(|it| it.get("name") == name && it.get("duplicate") != true)
+        .max_by_key(|it| it.get("state") == "alive");
+    let Some(ip) = member.as_ref().and_then(ip_of).filter(|ip| !ip.is_loopback()) else {
+        return BTreeSet::new();
+    };
+    let offers_actions = |it: &Object| it.items("patterns").next().is_some();
+    let beside = services.objects("services").filter(|it| ip_of(it) == Some(ip));
+    beside.filter(offers_actions).filter_map(|it| it.text("name")).filter(|it| it != name).collect()
 }
 
 /// Asks the agent where a pattern's own message would go.
@@ -149,8 +192,11 @@ fn has_fallback_in_service(client: &mut Client, pattern: &str) -> Result<bool, F
 }
 
 fn service_keys(client: &mut Client) -> Result<Vec<Held>, Failure> {
-    let reply = client.request("find", &[("prefix", SERVICE_PREFIX.into())])?;
-    Ok(reply.objects("found").filter_map(|it| it.text("name").zip(it.text("key"))).collect())
+    Ok(keys_in(&client.request("find", &[("prefix", SERVICE_PREFIX.into())])?))
+}
+
+fn keys_in(reply: &Object) -> Vec<Held> {
+    reply.objects("found").filter_map(|it| it.text("name").zip(it.text("key"))).collect()
 }
 
 fn patterns(services: &Object, field: &str) -> Vec<Held> {

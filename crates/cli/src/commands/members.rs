@@ -33,8 +33,22 @@ pub fn run(args: MembersArgs) -> Result<(), Failure> {
         };
         let mut rows = vec![columns.heading()];
         rows.extend(members.iter().map(|member| columns.row(member)));
-        aligned(&rows)
+        [aligned(&rows), orphaned_drains(reply)].concat()
     })
+}
+
+fn orphaned_drains(reply: &Object) -> Vec<String> {
+    let row = |orphan: Object| {
+        let name = printable(&orphan.text("name").unwrap_or_default());
+        vec![Cell::left(format!("  {name}")), Cell::left(drain(&orphan))]
+    };
+    let rows = Vec::from_iter(reply.objects("orphaned_drains").map(row));
+    if rows.is_empty() {
+        return Vec::new();
+    }
+    let title =
+        "These members are gone, but their names stay drained until `grapevine undrain NAME`:";
+    [vec![String::new(), title.to_owned()], aligned(&rows)].concat()
 }
 
 /// Which optional columns to show.

@@ -5,6 +5,7 @@ mod backup_records;
 mod discovery;
 mod drain;
 pub mod filter;
+mod forget;
 mod history;
 pub mod json_output;
 mod keyring;
@@ -109,9 +110,7 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Undrain { member, client } => drain::undrain(&member, &client),
         Command::Health(args) => health(&args),
         Command::Stats(args) => show(&args, "stats", &[], stats),
-        Command::Forget { member, client } => {
-            show(&client, "forget", &[("peer", member.into())], nothing)
-        }
+        Command::Forget { member, client } => forget::run(&member, &client),
         Command::Leave(args) => leave(&args),
         Command::Keygen { output } => keyring::generate(output.as_deref()),
         Command::Keyring(args) => keyring::run(&args),

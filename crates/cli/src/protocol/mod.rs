@@ -214,6 +214,8 @@ pub enum Reply {
     },
     Members {
         members: Vec<MemberLine>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        orphaned_drains: Vec<OrphanedDrain>,
     },
     /// The number of live members, this node included.
     Joined {
@@ -275,6 +277,8 @@ pub enum Reply {
         cluster: String,
         /// Whether another member holds this agent's name.
         duplicate: bool,
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        drained: bool,
         /// Whether keys are still waiting for the previous agent's clients.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         restoring: bool,
@@ -328,6 +332,22 @@ impl MemberLine {
         let value = |key: &String| Some((key.clone(), node.value(info.peer, key)?));
         let drained = Drained::of(node, &info.name);
         MemberLine { values: keys.iter().filter_map(value).collect(), drained, info }
+    }
+}
+
+/// A drain for a name that no member has anymore. It applies to the next member with that name.
+#[derive(Debug, Serialize)]
+pub struct OrphanedDrain {
+    name: Name,
+    #[serde(flatten)]
+    drain: Drained,
+}
+
+impl OrphanedDrain {
+    pub fn all(node: &Node) -> Vec<OrphanedDrain> {
+        let mut drains = Drained::all(node);
+        drains.retain(|name, _| node.member(name).is_none_or(|member| member.name != *name));
+        drains.into_iter().map(|(name, drain)| OrphanedDrain { name, drain }).collect()
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use grapevine_cluster::{Error, MemberFilter, Name, Node, PeerAddr, SetOptions};
 use grapevine_embed::{Filter, value_for};
-use grapevine_service::{self as service, ActError, ServiceInfo};
+use grapevine_service::{self as service, ActError, Drained, ServiceInfo};
 use serde::Deserialize;
 
 use crate::agent::requests::joining::{Query, WhileJoining, wait_time};
@@ -15,7 +15,9 @@ use crate::agent::state::ledger::Kind;
 use crate::agent::state::quota::Client;
 use crate::json_text;
 use crate::protocol::services::ServiceLine;
-use crate::protocol::{FEATURES, Fields, Json, MemberLine, Reply, ReplyError, fields_of};
+use crate::protocol::{
+    FEATURES, Fields, Json, MemberLine, OrphanedDrain, Reply, ReplyError, fields_of,
+};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -197,7 +199,14 @@ impl Query for Members {
     fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         let members = self.filter.members(&agent.node).into_iter();
         let line = |info| MemberLine::new(&agent.node, info, &self.keys);
-        Ok(Reply::Members { members: members.map(line).collect() })
+        // A member that is gone matches no filter, and a joining agent can't tell who is gone.
+        let is_unfiltered = self.filter.states.is_empty() && !self.filter.is_search();
+        let orphaned_drains = if is_unfiltered && agent.has_joined() {
+            OrphanedDrain::all(&agent.node)
+        } else {
+            Vec::new()
+        };
+        Ok(Reply::Members { members: members.map(line).collect(), orphaned_drains })
     }
 }
 
@@ -213,7 +222,7 @@ impl Query for Owners {
         };
         let members = owners.into_iter().filter_map(|peer| node.member(peer));
         let line = |info| MemberLine::new(node, info, &[]);
-        Ok(Reply::Members { members: members.map(line).collect() })
+        Ok(Reply::Members { members: members.map(line).collect(), orphaned_drains: Vec::new() })
     }
 }
 
@@ -348,6 +357,7 @@ pub fn health(agent: &Agent) -> Reply {
     let name = agent.node.name();
     let cluster = agent.node.cluster();
     let duplicate = agent.node.member(peer).is_some_and(|own| own.duplicate);
+    let drained = Drained::of(&agent.node, &name).is_some();
     let ready = health.is_participating();
     let restoring = agent.is_restoring();
     let overdue = !ready && agent.node.is_join_overdue();
@@ -358,6 +368,7 @@ pub fn health(agent: &Agent) -> Reply {
         name,
         cluster,
         duplicate,
+        drained,
         restoring,
         overdue,
         features: FEATURES,

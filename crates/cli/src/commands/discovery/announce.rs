@@ -5,16 +5,18 @@
 
 use std::time::{Duration, Instant};
 
+use grapevine_service::Drained;
 use serde_json::json;
 
 use crate::args::AnnounceArgs;
-use crate::client::{Client, Field, field_of, refused};
+use crate::client::{Client, Field, HEALTH, field_of, refused};
 use crate::commands::discovery::Stop;
 use crate::commands::discovery::check::{Check, Health};
 use crate::commands::link::{Link, earliest};
 use crate::commands::values;
 use crate::failure::Failure;
 use crate::json_text::Object;
+use crate::protocol::{SERVICE_PREFIX, line};
 
 /// How often to check whether the agent is a duplicate.
 const NAME_CHECK_PERIOD: Duration = Duration::from_secs(1);
@@ -73,7 +75,6 @@ impl Announcer {
         }
         if is_new {
             self.name_check = Some(Instant::now());
-            self.link.report(&format!("`{}` is announced", self.key));
         }
         self.check_name();
         Ok(())
@@ -81,26 +82,48 @@ impl Announcer {
 
     fn wait(&mut self, next_check: Option<Instant>) {
         let name_check = self.link.client().and(self.name_check);
-        self.link.wait(earliest([next_check, name_check]));
+        let Some(line) = self.link.wait(earliest([next_check, name_check])) else { return };
+        if line.has("health") {
+            self.report(&line);
+        } else if let Some(client) = self.link.client() {
+            // A drain may have changed. Waiting for the reply here would skip the next change. If
+            // sending fails, so does the next read.
+            let _ = client.send(HEALTH);
+        }
     }
 
-    /// Warns while another member has the agent's name, because nobody sees the key then.
+    /// Reports on the key until the agent has joined under its own name. From then on, only a drain
+    /// can hide the key.
     fn check_name(&mut self) {
         let is_due = self.name_check.is_some_and(|time| time <= Instant::now());
         let Some(client) = self.link.client().filter(|_| is_due) else { return };
         self.name_check = Some(Instant::now() + NAME_CHECK_PERIOD);
-        match is_duplicate(client) {
-            Some(true) => self.link.report(&format!(
-                "`{}` is hidden, because another member is using this agent's name; stop that \
-                 member, or give the agent another --name",
-                self.key
-            )),
-            Some(false) => {
-                self.name_check = None;
-                self.link.report(&format!("`{}` is announced", self.key));
+        let Ok(health) = client.request("health", &[]) else { return };
+        if health.get("health") != "joining" && health.get("duplicate") == false {
+            self.name_check = None;
+            if self.key.starts_with(SERVICE_PREFIX) {
+                // If this fails, so does the next read.
+                let watch = json!({"do": "shared_watch", "prefix": Drained::key_prefix()});
+                let _ = client.send(&line(&watch));
             }
-            None => {}
         }
+        self.report(&health);
+    }
+
+    /// Says whether the other members can see the key, judging by the agent's health.
+    fn report(&mut self, health: &Object) {
+        let is_duplicate = health.get("health") != "joining" && health.get("duplicate") == true;
+        let status = if is_duplicate {
+            "hidden, because another member is using this agent's name; stop that member, or give \
+             the agent another --name"
+                .to_owned()
+        } else if health.get("drained") == true && self.key.starts_with(SERVICE_PREFIX) {
+            let name = health.text("name").unwrap_or_default();
+            format!("held back, because {name} is drained; `grapevine undrain` ends the drain")
+        } else {
+            "announced".to_owned()
+        };
+        self.link.report(&format!("`{}` is {status}", self.key));
     }
 
     fn withdraw(&mut self, reason: &str) {
@@ -126,13 +149,4 @@ fn restore(client: &mut Client, key: &str, value: &Field, stamp: u64) -> Result<
         Some(error) if error.get("code") == "superseded" => Ok(false),
         Some(error) => Err(refused(&error)),
     }
-}
-
-/// Returns `None` if the agent can't tell yet.
-fn is_duplicate(client: &mut Client) -> Option<bool> {
-    let reply = client.request("health", &[]).ok()?;
-    if reply.text("health")? == "joining" {
-        return None;
-    }
-    reply.get("duplicate").as_bool()
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{Host, says};
 use crate::harness::agent::free_address;
-use crate::harness::{Agent, Conversation, until};
+use crate::harness::{Agent, Conversation, all_alive, skip_without, until};
 
 fn announce(host: &Host, key: &str, value: &str) -> Conversation {
     let mut talk = host.connect();
@@ -28,6 +28,25 @@ fn run(host: &Host, args: &[&str]) -> String {
     host.start(args).end().done()
 }
 
+fn forget_by_request(host: &Host, peer: &str) {
+    let mut talk = host.connect();
+    until("it is forgotten", || talk.ask(json!({"do": "forget", "peer": peer}))["ok"] == true);
+}
+
+fn run_json(host: &Host, args: &[&str]) -> Value {
+    run(host, &[args, &["--json"]].concat()).parse().unwrap()
+}
+
+/// Returns an operator's host, and `web-1`, which was drained and has left.
+fn operator_and_departed_web() -> (Host, Host) {
+    let (operator, mut web) = operator_and_web();
+    run(&operator, &["drain", "web-1", "--note", "old\u{1b}disk"]);
+    web.stop_agent(Signal::TERM);
+    let agent = operator.agent.as_ref().unwrap();
+    until("it is gone", || agent.sees(&web.peer, json!({"name": "web-1"}))["state"] != "alive");
+    (operator, web)
+}
+
 #[test]
 fn drain_withdraws_announced_services_and_names_what_remains() {
     let (operator, web) = operator_and_web();
@@ -48,6 +67,7 @@ fn drain_withdraws_announced_services_and_names_what_remains() {
     let members = run(&operator, &["members"]);
     let line = members.lines().find(|line| line.starts_with("web-1")).unwrap();
     assert!(line.contains(" alive ") && line.contains("drained for another"), "{members}");
+    assert!(!line.contains("another 1 h (") && out.contains("RUNNING"), "{members}{out}");
     assert!(line.ends_with(": kernel)"), "{members}");
     assert_eq!(run(&web, &["health"]), "joined\n");
     assert!(!run(&operator, &["shared", "export"]).contains("drain"));
@@ -115,7 +135,7 @@ fn unknown_name_is_an_error_unless_it_is_drained() {
     let reply: Value = run(&operator, &["drain", "web-1", "--json"]).parse().unwrap();
     assert_eq!((&reply["name"], &reply["remaining_keys"]), (&json!("web-1"), &json!([])));
     web.stop_agent(Signal::TERM);
-    until("it is forgotten", || operator.start(&["forget", "web-1"]).end().status == Some(0));
+    forget_by_request(&operator, "web-1");
     run(&operator, &["undrain", "web-1"]);
     assert_eq!(run(&operator, &["shared", "list", "grapevine/.routes/"]), "");
 }
@@ -143,4 +163,104 @@ fn refused_drain_or_retirement_says_that_nothing_was_written() {
         let error = host.connect().ask(request)["error"].take();
         assert!(error["code"] == code && error["not_run"] == true, "{code}: {error}");
     }
+}
+
+#[test]
+fn drain_of_a_forgotten_member_is_listed_until_the_cli_forgets_it() {
+    let (operator, _web) = operator_and_departed_web();
+    assert_eq!(run_json(&operator, &["members"]).get("orphaned_drains"), None);
+    forget_by_request(&operator, "web-1");
+    let reply = run_json(&operator, &["members"]);
+    assert_eq!(reply["members"].as_array().unwrap().len(), 1);
+    assert_eq!(reply["orphaned_drains"][0]["name"], "web-1");
+    let text = run(&operator, &["members"]);
+    assert!(text.contains("\n  web-1  drained (") && text.ends_with("old\\u{1b}disk)\n"), "{text}");
+    assert!(!run(&operator, &["members", "--state", "alive"]).contains("web-1"));
+
+    assert_eq!(
+        run_json(&operator, &["forget", "web-1"]),
+        json!({"ok": true, "undrained": "web-1"})
+    );
+    assert!(!run(&operator, &["members"]).contains("web-1"));
+    assert!(operator.start(&["forget", "web-1"]).end().failed().contains("unknown peer"));
+}
+
+#[test]
+fn forgetting_a_member_by_its_address_ends_its_drain() {
+    let (operator, web) = operator_and_departed_web();
+    let said = run(&operator, &["forget", &web.peer]);
+    assert_eq!(said, "web-1 is forgotten, and its drain has ended\n");
+    assert!(!run(&operator, &["members"]).contains("web-1"));
+}
+
+#[test]
+fn forget_leaves_the_drain_of_a_live_member_alone() {
+    let (operator, old) = operator_and_departed_web();
+    let new = Host::running("web-1", Some(&operator));
+    operator.agent.as_ref().unwrap().sees(&new.peer, json!({"state": "alive"}));
+    operator.start(&["forget", "web-1"]).end().failed();
+    // The new member may already have replaced the old one, so this can fail too.
+    operator.start(&["forget", &old.peer]).end();
+    assert!(run(&operator, &["members"]).contains("DRAIN"));
+}
+
+#[test]
+fn announce_says_when_a_drain_holds_its_key_back() {
+    let host = Host::running("web-1", None);
+    let early = host.start(&["announce", "service/early", "1"]);
+    says(&early, "is announced");
+    assert_eq!(host.start(&["drain", "web-1"]).end().status, Some(0));
+    says(&early, "is held back, because web-1 is drained");
+    let late = host.start(&["announce", "service/late", "1"]);
+    says(&late, "is held back");
+    assert!(!late.errors().contains("is announced"));
+    says(&host.start(&["announce", "metrics/web", "1"]), "is announced");
+    run(&host, &["undrain", "web-1"]);
+    says(&late, "is announced");
+}
+
+/// Starts a member with an action, through the command `outer`.
+fn provider(outer: &[&str], name: &str, ip: &str, options: &[&str]) -> Agent {
+    let address = format!("{ip}:0");
+    let own = ["--name", name, "--bind", &address, "--listen", &address, "--serve", "cmd:a=true"];
+    Agent::start_within(outer, &[&own, options].concat(), |_| ())
+}
+
+fn wait_for_providers(agents: &[&Agent]) {
+    all_alive(agents);
+    let mut talk = agents[0].connect();
+    until("all offer their action", || {
+        talk.done(json!({"do": "services"}))["services"].as_array().unwrap().len() == agents.len()
+    });
+}
+
+fn same_ip_members(agent: &Agent, name: &str) -> Value {
+    agent.run(&["drain", name, "--json"]).done().parse::<Value>().unwrap()["same_ip_members"].take()
+}
+
+#[test]
+fn drain_names_the_providers_at_the_same_ip_address() {
+    if skip_without(&["unshare", "--net", "nsenter", "--net=/proc/self/ns/net", "ip", "link"]) {
+        return;
+    }
+    let setup = "ip link set lo up; ip addr add 192.0.2.1/32 dev lo; \
+                 ip addr add 192.0.2.2/32 dev lo; exec \"$@\"";
+    let unshare = ["unshare", "--net", "sh", "-ec", setup, "sh"];
+    let web = provider(&unshare, "web", "192.0.2.1", &["--allow-plaintext"]);
+    let namespace = format!("--net=/proc/{}/ns/net", web.process.id());
+    let options = ["--allow-plaintext", "--seed", &web.peer];
+    let app = provider(&["nsenter", &namespace], "app", "192.0.2.1", &options);
+    let far = provider(&["nsenter", &namespace], "far", "192.0.2.2", &options);
+    wait_for_providers(&[&web, &app, &far]);
+    assert_eq!(same_ip_members(&web, "web"), json!(["app"]));
+    assert!(web.run(&["drain", "web"]).done().contains("aren't drained:\n  app\n"));
+    assert_eq!(same_ip_members(&web, "app"), json!([]));
+}
+
+#[test]
+fn drain_names_no_providers_at_a_loopback_address() {
+    let web = provider(&[], "web", "127.0.0.1", &[]);
+    let app = provider(&[], "app", "127.0.0.1", &["--seed", &web.peer]);
+    wait_for_providers(&[&web, &app]);
+    assert_eq!(same_ip_members(&web, "web"), json!([]));
 }

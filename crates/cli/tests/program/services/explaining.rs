@@ -133,7 +133,7 @@ fn drain_names_a_pattern_that_only_its_member_offers_as_a_fallback() {
     let second = serving(&["cmd:both=true"], &["--seed", &first.peer]);
     knows(&second, &first.peer, &["cmd:both"]);
     second.run(&["drain", "first", "--ttl", "0s"]).misused();
-    assert!(second.run(&["drain", "first"]).done().ends_with("can take:\n  cmd:both\n"));
+    assert!(second.run(&["drain", "first"]).done().contains("can take:\n  cmd:both\nIt may"));
 }
 
 #[test]
