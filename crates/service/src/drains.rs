@@ -14,9 +14,6 @@ use crate::rooms::Room;
 use crate::route_keys::key_for;
 use crate::sync::{AtomicBool, Ordering};
 
-/// No pattern is written with a `#` outside quotes.
-const PREFIX: &str = "#drain/";
-
 /// Writes drains, and tells the directory which members are drained.
 pub(crate) struct Drains {
     node: Node,
@@ -60,9 +57,9 @@ impl Drained {
         snapshot.entries().filter_map(drain).collect()
     }
 
-    /// Returns the prefix of the shared keys that hold drains.
+    /// Returns a prefix that the keys of all drains have, even if a long name has been hashed.
     pub fn key_prefix() -> String {
-        key_for(PREFIX)
+        key_for("#")
     }
 }
 
@@ -147,6 +144,7 @@ fn drained_in(entry: &SharedEntry) -> Option<Name> {
     (key_of(&name) == *entry.key).then_some(name)
 }
 
+/// No pattern is written with a `#` outside quotes.
 fn key_of(name: &Name) -> String {
-    key_for(&format!("{PREFIX}{name}"))
+    key_for(&format!("#drain/{name}"))
 }

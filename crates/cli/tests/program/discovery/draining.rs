@@ -186,6 +186,18 @@ fn drain_of_a_forgotten_member_is_listed_until_the_cli_forgets_it() {
 }
 
 #[test]
+fn drain_of_a_member_with_the_longest_name_is_listed_too() {
+    let name = "w".repeat(253);
+    let operator = Host::running("operator", None);
+    let mut web = Host::running(&name, Some(&operator));
+    operator.agent.as_ref().unwrap().sees(&web.peer, json!({"state": "alive"}));
+    run(&operator, &["drain", &name]);
+    web.stop_agent(Signal::TERM);
+    forget_by_request(&operator, &name);
+    assert_eq!(run_json(&operator, &["members"])["orphaned_drains"][0]["name"], name);
+}
+
+#[test]
 fn forgetting_a_member_by_its_address_ends_its_drain() {
     let (operator, web) = operator_and_departed_web();
     let said = run(&operator, &["forget", &web.peer]);
