@@ -4,7 +4,7 @@ use std::ffi::{c_char, c_int};
 use std::ptr::{null, null_mut};
 
 use grapevine_cluster::Pollable;
-use grapevine_embed::{Read, whole_milliseconds};
+use grapevine_embed::{Read, leaves_routes_unchanged, whole_milliseconds};
 use grapevine_service::{Failure, Inbox, InboxError, json};
 use serde_json::value::RawValue;
 
@@ -64,8 +64,11 @@ pub unsafe extern "C" fn gv_retire(node: *mut gv_node, pattern: *const c_char) -
         // SAFETY: the caller follows the contract in grapevine.h.
         let pattern = unsafe { text("pattern", pattern) }?;
         // Unlike the library's own wait for the join, this one ends at a signal.
-        node.node_for(Read::Cluster)?;
-        node.service.retire(&*pattern)?;
+        node.node_for(Read::Cluster).map_err(|problem| problem.with_not_run(true))?;
+        node.service.retire(&*pattern).map_err(|error| {
+            let not_run = leaves_routes_unchanged(&error);
+            Problem::from(error).with_not_run(not_run)
+        })?;
         Ok(0)
     })
 }

@@ -528,6 +528,7 @@ static void withdrawn_pattern_is_absent_until_it_is_retired(gv_node *node) {
     gv_withdraw(dry);
     CHECK(!gv_act(node, "cmd:purge,dry:true", LONG) && fails_with("act_not_found"));
     CHECK(gv_retire(node, "cmd:purge,dry:ture") == -1 && fails_with("unknown_pattern"));
+    CHECK(gv_error_not_run() == 1);
     CHECK(gv_retire(node, NULL) == -1 && fails_with("config"));
     CHECK(gv_retire(node, "cmd:purge,dry:true") == 0);
     call_reaches(node, "cmd:purge,dry:true", general);

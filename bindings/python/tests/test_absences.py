@@ -51,6 +51,7 @@ def test_misspelled_retirement_names_the_pattern_that_was_meant(node):
     with pytest.raises(Error, match=DRY) as raised:
         node.retire("cmd:purge,dry:ture")
     assert raised.value.code == "unknown_pattern"
+    assert raised.value.not_run
 
 
 def test_fallback_takes_the_calls_of_a_closed_offer(node, other):

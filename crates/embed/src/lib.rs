@@ -14,6 +14,7 @@ mod filter;
 pub mod host;
 mod joining;
 mod json;
+mod route_errors;
 mod unread_variables;
 pub mod settings;
 
@@ -25,3 +26,4 @@ pub use json::{
     all_stats, entry_from_text, stored_value, unix_milliseconds, value_for, value_from_json,
     value_from_text,
 };
+pub use route_errors::leaves_routes_unchanged;

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use grapevine_cluster::{Error, Name};
+use grapevine_embed::leaves_routes_unchanged;
 use grapevine_service::{CallMessage, Drained, Pattern, Record, Service};
 use serde::Deserialize;
 
@@ -96,15 +97,7 @@ pub fn import_records(import: ImportRecords) -> Outcome {
 
 /// Converts the error of a retirement or a drain, and marks it if nothing was written.
 fn with_outcome(error: Error) -> ReplyError {
-    match error {
-        Error::NotReplicated { .. }
-        | Error::NotSaved { .. }
-        | Error::ThreadPanicked { .. }
-        | Error::Stopped
-        // A retirement deletes records after it has written its mark.
-        | Error::Overloaded { .. } => error.into(),
-        refusal => ReplyError::from(refusal).unwritten(),
-    }
+    if leaves_routes_unchanged(&error) { ReplyError::from(error).unwritten() } else { error.into() }
 }
 
 /// Makes a write after the join, unless its client has given up by then.

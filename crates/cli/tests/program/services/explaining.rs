@@ -98,7 +98,7 @@ fn services_and_stats_show_the_calls_and_who_offered_a_pattern_last() {
     for command in ["services", "stats"] {
         let made = caller.run(&[command]).done();
         assert_eq!(line_with(&made, "cmd:mail")[1..3], ["1", "0"]);
-        assert_eq!(line_with(&made, "cmd:bad")[4..], ["0", "0", "-"]);
+        assert_eq!(line_with(&made, "cmd:bad")[4..], ["0", "0", "-", "0"]);
         assert_eq!(line_with(&host.run(&[command]).done(), "cmd:bad")[4..6], ["1", "1"]);
     }
 
