@@ -33,7 +33,7 @@ impl Runtime {
             all.entry(pattern.clone()).or_insert_with(|| PatternStats::new(pattern)).absent = true;
         }
         for (pattern, stats) in &mut all {
-            stats.absent &= !self.routes.is_retired(pattern);
+            stats.absent = stats.absent && self.is_missing(pattern);
             stats.last_provider = self.routes.last_provider(pattern);
         }
         all.into_values().collect()

@@ -62,8 +62,12 @@ fn table(reply: &Object) -> Vec<String> {
     absent
         .extend(missed.map(|(pattern, _)| (*pattern).to_owned()).filter(|it| !listed.contains(it)));
     for pattern in absent {
-        let mut row = ["-", "(absent)", &printable(&pattern)].map(Cell::left).to_vec();
-        if let Some(name) = measured.get(&*pattern).and_then(|it| it["last_provider"].as_str()) {
+        let stats = measured.get(&*pattern);
+        // The service doesn't count a recorded pattern as absent while a fallback takes its calls.
+        let is_covered = stats.is_some_and(|stats| stats["absent"] == false);
+        let state = if is_covered { "(goes to a fallback)" } else { "(absent)" };
+        let mut row = ["-", state, &printable(&pattern)].map(Cell::left).to_vec();
+        if let Some(name) = stats.and_then(|stats| stats["last_provider"].as_str()) {
             row.push(Cell::left(format!("(last offered by {})", printable(name))));
         }
         rows.push(row);

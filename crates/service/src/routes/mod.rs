@@ -14,6 +14,7 @@ mod state;
 mod eviction;
 mod writing;
 mod importing;
+mod stand_in;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -42,6 +42,16 @@ fn pattern_of_a_disconnected_worker_is_absent_until_it_is_retired() {
 }
 
 #[test]
+fn pattern_is_not_listed_as_absent_while_a_fallback_takes_its_calls() {
+    let host = with_absent_pattern();
+    let fallback = serving(&[PURGE], &["--seed", &host.peer, "--fallback", "cmd:purge"]);
+    until("the fallback stands in", || line_of(&host, DRY).contains("(goes to a fallback)"));
+    assert_eq!(result(&mut host.connect(), DRY), json!(["general"]));
+    fallback.terminate();
+    until("nothing stands in", || line_of(&host, DRY).contains("(absent)"));
+}
+
+#[test]
 fn no_kind_of_withdrawal_retires_a_pattern() {
     let host = serving(&[PURGE], &[]);
     let mut worker = host.connect();
