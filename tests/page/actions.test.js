@@ -3,21 +3,10 @@
 
 const assert = require('node:assert/strict')
 const { describe, test } = require('node:test')
-const { startAgent, useBrowser } = require('./support')
+const { row, startAgent, startProvider, useBrowser } = require('./support')
 
 const HOSTILE = '<img src=x onerror=alert(1)>'
 const DRY_RUN = 'cmd:purge,dry:true'
-
-/** @param {string} pattern */
-const row = (pattern) => `#actions [data-id=${JSON.stringify(pattern)}]`
-
-/**
- * Starts an agent that other members can call.
- * @param {import('node:test').TestContext} t
- * @param {string} name
- * @param {{peer: string}} seed
- */
-const startProvider = (t, name, seed) => startAgent(t, { name, seed: seed.peer, listen: '127.0.0.1:0' })
 
 describe("the web page's actions", () => {
   const { open } = useBrowser()
@@ -32,11 +21,11 @@ describe("the web page's actions", () => {
     await shows('#shared-keys', /routes/)
     await careful.kill()
     await shows(row(DRY_RUN), /absent\s+last offered by careful/)
-    await shows('#counts', /absent action without calls\s+1/)
+    await shows('#counts', /absent action with no calls at this agent\s+1/)
 
     await assert.rejects(agent.request({ do: 'act', message: DRY_RUN }), /act_not_found/)
     await shows('#actions tr', /dry:true.*absent, calls fail.*100% fail/s)
-    await shows('#counts', /failed\s+1.*absent action with failing calls\s+1/s)
+    await shows('#counts', /failed\s+1.*failing action\s+1/s)
     /** @param {string} selector */
     const colors = (selector) =>
       page.$eval(selector, (box) => [box, box.querySelector('.state')].map((it) => it.ownerDocument.defaultView.getComputedStyle(it).borderTopColor))
@@ -110,25 +99,65 @@ describe("the web page's actions", () => {
     await shows(row('cmd:render'), /^(?!.*pdf-1 \().*pdf-2 \(drained\)/s)
     await shows('#counts', /alive\s+3.*drained\s+1/s)
     await shows('#shown', /^1 of 3$/)
-    await shows('#members', /pdf-2.*drained for another 2 h\n.*<img/s)
+    await shows('#members', /pdf-2.*drained for another 2 h \d+ min\n.*<img/s)
     await click('#actions .provider:has(.warning) a')
-    await shows('#member-drain', /drained for another 2 h\n.*<img/)
+    await shows('#member-drain', /drained for another 2 h \d+ min\n.*<img/)
     assert.equal(await page.$('img'), null)
     agent.run(['undrain', 'pdf-2'])
     await page.waitForFunction(`!document.querySelector('#member-drain .warning, #actions .warning, #counts [data-id=drained]')`)
+  })
+
+  test('list a drain whose member is gone, and drains among the events', async (t) => {
+    const agent = await startAgent(t, { name: 'api' })
+    const host = await startProvider(t, 'pdf-1', agent)
+    const { shows, enter, onPhone } = await open(t, agent)
+    await shows('#members', /pdf-1/)
+    agent.run(['drain', 'pdf-1', '--note', 'new disk'])
+    await shows('#events', /pdf-1 was drained by api\n.*new disk/)
+    host.run(['leave'])
+    await shows('#members .left', /pdf-1/)
+    // Unlike the command, this request leaves the drain in place.
+    await agent.request({ do: 'forget', peer: 'pdf-1' })
+    await shows('#members .gone', /pdf-1.*drained.*new disk/s)
+    await shows('#counts', /drained\s+1/)
+    await onPhone('drain')
+    await enter('#filter', 'drained')
+    await shows('#shown', /^1 of 2$/)
+    agent.run(['undrain', 'pdf-1'])
+    await shows('#events', /pdf-1 is no longer drained \(ended by api\)/)
+    await shows('#counts', /^(?!.*drained)/s)
+  })
+
+  test('list the remaining providers in place', async (t) => {
+    const agent = await startAgent(t)
+    await Promise.all(Array.from({ length: 8 }, async (_, n) => (await startProvider(t, `p${n}`, agent)).serve(['role:svc1'])))
+    const { page, shows, click } = await open(t, agent, '?action=role:svc')
+    await shows(row('role:svc1'), /and 2 more/)
+    await click('#actions button')
+    await shows(row('role:svc1'), /(p\d, ){8}show fewer/)
+    assert.equal(await page.$eval('#action', (field) => field.value), 'role:svc')
+  })
+
+  test('keep the focus in a row that moves up', async (t) => {
+    const agent = await startAgent(t)
+    await agent.serve(['a:idle', 'z:broken'], { error: { message: 'no' } })
+    const { page, shows } = await open(t, agent)
+    await shows('#actions', /^a:idle.*z:broken/s)
+    await page.focus(`${row('z:broken')} a`)
+    await assert.rejects(agent.request({ do: 'act', message: 'z:broken' }))
+    await shows('#actions', /^z:broken.*a:idle/s)
+    assert.ok(await page.$(`${row('z:broken')} a:focus`))
   })
 
   test('fit on a phone', async (t) => {
     const agent = await startAgent(t, { name: 'api' })
     const pattern = 'cmd:render_quarterly_statement_for_enterprise_customers,tenant:acme'
     await (await startProvider(t, 'checkout_service_canary_deployment_7d9f8b6c5d_x2k4q', agent)).serve([pattern])
-    const { page, shows, picture } = await open(t, agent)
+    const { page, shows, onPhone } = await open(t, agent)
     await shows(row(pattern), /served/)
     await agent.request({ do: 'act', message: pattern })
-    await page.setViewport({ width: 375, height: 700 })
     await shows(row(pattern), /made.* ms/s)
-    await picture('phone-long-action', true)
-    assert.equal(await page.evaluate('document.documentElement.scrollWidth'), 375)
+    await onPhone('long-action')
     assert.ok(await page.$eval('#actions-table', (table) => table.scrollWidth === table.clientWidth))
   })
 })

@@ -69,6 +69,30 @@ describe("the web page's filters", () => {
     await shows('#shown', /`role!=web` is not supported/)
   })
 
+  test('ignore a paste that is too long, and keep the page updating', async (t) => {
+    const agent = await startAgent(t)
+    await agent.serve(['role:mail'])
+    const { page, shows, enter } = await open(t, agent)
+    await shows('#actions', /role:mail/)
+    for (const id of ['action', 'filter', 'offers', 'keys', 'shared']) {
+      await enter(`#${id}`, 'ü'.repeat(5000))
+      await shows(`#${id} + .too-long`, /too long/)
+    }
+    agent.run(['shared', 'set', 'flag', 'true'])
+    await shows('#shared-keys', /flag/)
+    assert.equal(page.url(), `http://${agent.http}/`)
+  })
+
+  test('stay as they are when a link fills in another one', async (t) => {
+    const agent = await startAgent(t, { set: 'role=web' })
+    const { page, shows, click } = await open(t, agent, '?keys=role')
+    await click('#members button')
+    await click('#member-keys a')
+    await shows('#members .offers', /role=web/)
+    assert.equal(page.url(), `http://${agent.http}/?offers=role&keys=role`)
+    assert.equal(await page.$('dialog[open]'), null)
+  })
+
   test("lead to a deleted key's history beside longer keys, and ignore stray spaces", async (t) => {
     const agent = await startAgent(t, { name: 'a' })
     for (const key of ['flags/checkout', 'flags/checkout-v2']) agent.run(['shared', 'set', key, 'true'])
@@ -77,9 +101,9 @@ describe("the web page's filters", () => {
     await enter('#shared', 'checkout')
     await shows('#shared-hint', /No shared key starts with `checkout`.* Did you mean flags\/checkout-v2\?/)
     await enter('#shared', 'flags/checkout ')
-    await shows('#shared-count', /^history of this key$/)
+    await shows('#shared-hint', /`flags\/checkout` was deleted/)
     await shows('#shared-keys', /checkout-v2/)
-    await click('#shared-count a')
+    await click('#shared-hint a')
     await shows('#history-changes', /deleted by a.*set by a/s)
   })
 })

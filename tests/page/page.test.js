@@ -68,6 +68,14 @@ describe('the web page', () => {
     await shows('#events', /tk\/.*more changes to shared keys.*set the shared key flag = true/s)
   })
 
+  test('lists a change that follows a burst of others', async (t) => {
+    const agent = await startAgent(t)
+    for (let n = 0; n < 25; n++) await agent.request({ do: 'shared_set', key: `k/${n}`, value: 'old' })
+    await agent.request({ do: 'shared_set', key: 'k/3', value: 'new' })
+    const { shows } = await open(t, agent, '?kind=shared')
+    await shows('#events li', /k\/3 = "new"/)
+  })
+
   test('shows a failure after the agent has restarted unnoticed, and the period of the counts', async (t) => {
     const agent = await startAgent(t)
     const { page, shows } = await open(t, agent)
@@ -118,7 +126,7 @@ describe('the web page', () => {
     const agent = await startAgent(t, { name: 'a', ...patient })
     const options = { name: 'b', seed: agent.peer, ...patient }
     const crashing = await startAgent(t, options)
-    const { page, shows } = await open(t, agent)
+    const { page, shows, enter } = await open(t, agent)
     await shows('#events', /b is alive/)
     await crashing.kill()
     const other = await startAgent(t, { ...options, bind: crashing.peer })
@@ -130,9 +138,46 @@ describe('the web page', () => {
     const healthy = await color('#members .alive .state')
     assert.notEqual(await color('#members .duplicate .state'), healthy)
     assert.notEqual(await color('#health'), healthy)
+    await enter('#filter', 'duplicate')
+    await shows('#members', /^(?!.*\nalive\n).*duplicate/s)
+    await enter('#filter', 'suspected')
     for (const { child } of [other, duplicate]) child.kill('SIGSTOP')
     await shows('#members .suspected .state', /suspected/)
     assert.notEqual(await color('#members .suspected .state'), healthy)
+  })
+
+  test('still tells a crash from a join after a flood of keys', async (t) => {
+    const agent = await startAgent(t, { name: 'a' })
+    const options = { name: 'b', seed: agent.peer }
+    const crashing = await startAgent(t, options)
+    const { shows } = await open(t, agent)
+    await shows('#events', /b is alive/)
+    await startAgent(t, { name: 'big', seed: agent.peer, set: Array.from({ length: 3000 }, (_, n) => `k${n}=1`) })
+    await shows('#members', /big.* 30\d\d keys/s)
+    await crashing.kill()
+    await startAgent(t, { ...options, bind: crashing.peer })
+    await shows('#events', /^(?!.*Missed).*b (restarted without leaving|has failed)/s)
+    await shows('#hour', /[23] joined/)
+  })
+
+  test('follows a member to another port while its dialog is open', async (t) => {
+    const agent = await startAgent(t, { name: 'a' })
+    const options = { name: 'b', seed: agent.peer }
+    const first = await startAgent(t, { ...options, set: 'run=first' })
+    const { shows, click } = await open(t, agent, '?filter=run')
+    await click('#members button')
+    await shows('#member', /first/)
+    await first.stop()
+    await startAgent(t, { ...options, set: 'run=second' })
+    await shows('#member', /alive for.*second/s)
+  })
+
+  test('shows the characters that would reverse text as escapes', async (t) => {
+    const agent = await startAgent(t)
+    await agent.request({ do: 'shared_set', key: 'a\u202eb', value: 'c\u202ed', note: 'e\u202ef' })
+    const { shows } = await open(t, agent, '?kind=all')
+    await shows('#shared-keys', /a\\u202eb.*c\\u202ed.*e\\u202ef/s)
+    assert.doesNotMatch(await shows('body', /set the shared key/), /\u202e/)
   })
 
   test('shows a text as its lines, across the table', async (t) => {

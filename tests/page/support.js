@@ -1,6 +1,7 @@
 'use strict'
 // Starts agents, and opens their pages in Chromium.
 
+const assert = require('node:assert/strict')
 const { execFileSync, spawn } = require('node:child_process')
 const { once } = require('node:events')
 const { mkdtempSync, rmSync } = require('node:fs')
@@ -39,9 +40,12 @@ function directory(t) {
  * @param {Record<string, string | string[]>} options
  */
 async function startAgent(t, options = {}) {
-  const kill = async () => {
-    if (child.kill('SIGKILL')) await once(child, 'exit')
+  /** @param {NodeJS.Signals} signal */
+  const end = async (signal) => {
+    if (child.kill(signal)) await once(child, 'exit')
   }
+  const kill = () => end('SIGKILL')
+  const stop = () => end('SIGTERM')
   t.after(kill)
   const control = join(directory(t), 'control')
   const all = { bind: ANY, http: ANY, interval: '200ms', control, ...options }
@@ -68,11 +72,11 @@ async function startAgent(t, options = {}) {
     if (!JSON.parse(line).ok) throw new Error(line)
   }
   /**
-   * Offers actions that answer every call in the same way.
+   * Offers actions that answer after `delay` milliseconds. With `error`, the first `errors` calls fail.
    * @param {string[]} patterns
-   * @param {{delay?: number, error?: object, fallback?: boolean}} how `delay` is in milliseconds
+   * @param {{delay?: number, error?: object, errors?: number, fallback?: boolean}} how
    */
-  const serve = async (patterns, { delay = 0, error, fallback } = {}) => {
+  const serve = async (patterns, { delay = 0, error, errors = Infinity, fallback } = {}) => {
     const socket = connect(control)
     /** @param {object} fields */
     const send = (fields) => socket.write(`${JSON.stringify(fields)}\n`)
@@ -82,7 +86,7 @@ async function startAgent(t, options = {}) {
       // Once the actions are offered, an error only means that the test has killed the agent.
       createInterface(socket).on('error', reject).on('line', (line) => {
         const { event, call, id, error: refusal } = JSON.parse(line)
-        if (event === 'call') setTimeout(send, delay, { do: 'reply', call, error })
+        if (event === 'call') setTimeout(send, delay, { do: 'reply', call, error: errors-- > 0 ? error : undefined }).unref()
         if (refusal) reject(new Error(line))
         if (unconfirmed.delete(id) && !unconfirmed.size) resolve(undefined)
       })
@@ -90,8 +94,22 @@ async function startAgent(t, options = {}) {
     })
   }
   run(['wait-joined'])
-  return { peer: started.peer, http: started.http, child, kill, run, request, serve }
+  return { peer: started.peer, http: started.http, child, kill, stop, run, request, serve }
 }
+
+/**
+ * Starts an agent that other members can call.
+ * @param {TestContext} t
+ * @param {string} name
+ * @param {{peer: string}} seed
+ */
+const startProvider = (t, name, seed) => startAgent(t, { name, seed: seed.peer, listen: ANY })
+
+/**
+ * Returns the selector of an action's row.
+ * @param {string} pattern
+ */
+const row = (pattern) => `#actions [data-id=${JSON.stringify(pattern)}]`
 
 /**
  * Returns a tab with functions that wait for its content.
@@ -133,7 +151,16 @@ async function openTab(t, browser) {
     const { SCREENSHOTS } = process.env
     if (SCREENSHOTS) await page.screenshot({ path: join(SCREENSHOTS, `page-${name}.png`), fullPage })
   }
-  return { page, shows, click, enter, picture }
+  /**
+   * Checks that the page fits a phone's width, and takes a picture of that.
+   * @param {string} name
+   */
+  const onPhone = async (name) => {
+    await page.setViewport({ width: 375, height: 700 })
+    await picture(`phone-${name}`, true)
+    assert.equal(await page.evaluate('document.documentElement.scrollWidth'), 375)
+  }
+  return { page, shows, click, enter, picture, onPhone }
 }
 
 /** Runs a browser for the tests of a suite, and returns functions that open tabs in it. */
@@ -157,4 +184,4 @@ function useBrowser() {
   return { newTab, open }
 }
 
-module.exports = { directory, startAgent, useBrowser }
+module.exports = { directory, row, startAgent, startProvider, useBrowser }

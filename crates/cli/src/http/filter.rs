@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use grapevine_cluster::{Member, Node, PeerAddr};
+use grapevine_cluster::{Member, MemberState, Node, PeerAddr};
 use grapevine_embed::Filter;
 use grapevine_service::Drained;
 
@@ -70,24 +70,41 @@ impl Members<'_> {
         value: &str,
     ) -> Result<BTreeSet<PeerAddr>, String> {
         let by_key = parse(vec![entry.to_owned()])?.members(self.node);
+        let value = value.trim_matches('"');
         let by_property = self.members.iter().filter(|member| {
-            property(member, key).is_some_and(|own| own == value.trim_matches('"'))
-                && self.node.value(member.peer, key).is_none()
+            let has_label = key == "state" && self.labels(member).contains(&value);
+            let has_property = property(member, key).is_some_and(|own| own == value);
+            (has_label || has_property) && self.node.value(member.peer, key).is_none()
         });
         Ok(by_key.iter().chain(by_property).map(|member| member.peer).collect())
     }
 
-    /// Selects the members that have the word in a property or as a key. `drained` is a word too.
+    /// Selects the members that have the word in a property or a label, or as a key.
     fn with_word(&self, word: &str) -> BTreeSet<PeerAddr> {
         let lowercase = word.to_lowercase();
         let has_word = |member: &&Member| {
             let Member { name, peer, zone, state, software, .. } = member;
             let zone = zone.as_deref().unwrap_or_default();
             let text = format!("{name} {peer} {zone} {state} {software}").to_lowercase();
-            let is_drained = lowercase == "drained" && Drained::of(self.node, name).is_some();
-            text.contains(&lowercase) || is_drained || self.node.value(*peer, word).is_some()
+            text.contains(&lowercase)
+                || self.labels(member).iter().any(|label| label.starts_with(&lowercase))
+                || self.node.value(*peer, word).is_some()
         };
         self.members.iter().filter(has_word).map(|member| member.peer).collect()
+    }
+
+    /// Returns the warnings on a member's card.
+    fn labels(&self, member: &Member) -> Vec<&'static str> {
+        let is_alive = member.state == MemberState::Alive;
+        let is_congested = member.path.as_ref().is_some_and(|path| path.congested);
+        let labels = [
+            ("suspected", is_alive && member.suspected),
+            ("duplicate", is_alive && member.duplicate),
+            ("indirect", is_alive && member.indirect),
+            ("congested", is_alive && is_congested),
+            ("drained", Drained::of(self.node, &member.name).is_some()),
+        ];
+        labels.into_iter().filter(|(_, applies)| *applies).map(|(label, _)| label).collect()
     }
 
     fn values_of(&self, key: &str) -> BTreeSet<String> {

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use crossbeam_channel::never;
-use grapevine_cluster::{Event, EventFilter, EventKind, PeerAddr};
+use grapevine_cluster::{Event, EventFilter, EventKind, PeerAddr, Subscription};
 use grapevine_embed::whole_milliseconds;
 use grapevine_service::{Pattern, Service, ServiceEvent};
 use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::events::Events;
+use crate::http::drains;
 use crate::http::recorded::Recorded;
 use crate::http::shared_events::{self, SharedChange, SharedEvents};
 use crate::http::spawn;
@@ -24,8 +25,10 @@ const EVENTS: usize = 1_000;
 const SHOWN: usize = 200;
 /// The longest period that is counted.
 const PERIOD: Duration = Duration::from_secs(3_600);
+const KEY_EVENTS: [EventKind; 3] = [EventKind::Update, EventKind::Delete, EventKind::Expire];
 
-/// Recent events. Each kind has its own queue, so that a busy key can't push out a failure.
+/// Recent events. Each kind has its own subscription and its own queue, so that keys can't push out
+/// a failure.
 #[derive(Debug)]
 pub(super) struct History {
     last: u64,
@@ -37,7 +40,7 @@ pub(super) struct History {
     alive: BTreeMap<PeerAddr, u64>,
     /// What each member offered before it stopped offering anything, until it is forgotten.
     withdrawn: BTreeMap<PeerAddr, Vec<Pattern>>,
-    /// The number of the event `Ready`. Earlier members and keys were only news to this node.
+    /// The number of the event `Ready`. Earlier members were only news to this node.
     ready: Option<u64>,
 }
 
@@ -59,7 +62,9 @@ impl History {
     /// Records the events of a service and its node, until the node stops.
     pub(super) fn record(service: &Service) -> std::io::Result<Arc<Mutex<History>>> {
         let history = Arc::new(Mutex::new(History::new()));
-        let events = Events::new(service.node().subscribe(EventFilter::all()), Some(service));
+        let node = service.node();
+        let kinds = EventKind::ALL.iter().copied().filter(|kind| !KEY_EVENTS.contains(kind));
+        let events = Events::new(node.subscribe(EventFilter::all().kinds(kinds)), Some(service));
         let recording = history.clone();
         spawn("history", move || {
             while let Some(event) = events.next(&never()) {
@@ -68,11 +73,27 @@ impl History {
                 }
             }
         })?;
-        let node = service.node().clone();
+
+        let keys = node.subscribe(EventFilter::all().kinds(KEY_EVENTS).kinds([EventKind::Ready]));
         let recording = history.clone();
+        spawn("history-keys", move || record_keys(&keys, &recording))?;
+
         let started = SystemTime::now();
+        let watched = node.clone();
+        let recording = history.clone();
         spawn("history-shared", move || {
-            shared_events::watch(&node, started, |change| recording.lock().add_shared(change));
+            let report = |change: &_| recording.lock().add_shared(SharedChange::new(change));
+            shared_events::follow(&watched, |shared| shared.watch(""), started, report);
+        })?;
+
+        let watched = node.clone();
+        let recording = history.clone();
+        spawn("history-drains", move || {
+            shared_events::follow(&watched, drains::watch, started, |change| {
+                if let Some(event) = drains::event(change) {
+                    recording.lock().push_member_event(event);
+                }
+            });
         })?;
         Ok(history)
     }
@@ -150,7 +171,6 @@ impl History {
             ) => {
                 self.alive.remove(peer);
             }
-            EventLine::Node(Event::Update { .. }) if self.ready.is_none() => return,
             EventLine::Node(Event::Ready) => self.ready = Some(self.last + 1),
             EventLine::Missed { .. } => {
                 // One of them may have been a leave or a failure.
@@ -160,7 +180,7 @@ impl History {
             }
             _ => {}
         }
-        self.push(recorded);
+        self.push_member_event(recorded);
     }
 
     fn track_withdrawals(&mut self, event: &EventLine) {
@@ -184,18 +204,43 @@ impl History {
         queue.push(self.last, change);
     }
 
-    fn push(&mut self, event: Recorded) {
+    fn push_member_event(&mut self, event: Recorded) {
         self.last += 1;
-        let is_key = [EventKind::Update, EventKind::Delete, EventKind::Expire]
-            .iter()
-            .any(|kind| kind.as_str() == event.event);
-        let queue = if is_key { &mut self.keys } else { &mut self.members };
-        if queue.events.len() == EVENTS
-            && let Some(dropped) = queue.events.pop_front()
+        self.members.push(Recorded { number: self.last, ..event });
+    }
+
+    fn push_key_event(&mut self, event: Recorded) {
+        self.last += 1;
+        self.keys.push(Recorded { number: self.last, ..event });
+    }
+}
+
+impl Queue {
+    fn push(&mut self, event: Recorded) {
+        if self.events.len() == EVENTS
+            && let Some(dropped) = self.events.pop_front()
         {
-            queue.complete_since = queue.complete_since.max(dropped.at);
+            self.complete_since = self.complete_since.max(dropped.at);
         }
-        queue.events.push_back(Recorded { number: self.last, ..event });
+        self.events.push_back(event);
+    }
+}
+
+/// Records the changes to members' keys until the node stops, but not the keys that the join finds.
+fn record_keys(events: &Subscription, history: &Mutex<History>) {
+    let mut is_ready = false;
+    while let Some(event) = events.recv() {
+        // `Ready` may be among the missed events.
+        is_ready |= matches!(event, Event::Ready | Event::Missed { .. });
+        if !is_ready || matches!(event, Event::Ready | Event::Stopped { .. }) {
+            continue;
+        }
+        let event = EventLine::of_node(event);
+        let text = match event {
+            EventLine::Missed { count } => format!("{count} changes to members' keys"),
+            _ => start_of(&details(&event).unwrap_or_default()),
+        };
+        history.lock().push_key_event(Recorded::new(event.name(), event.peer_name(), text));
     }
 }
 
@@ -234,7 +279,7 @@ mod tests {
 
     fn push(history: &mut History, event: &'static str, count: usize) {
         for _ in 0..count {
-            history.push(Recorded::new(event, None, String::new()));
+            history.push_member_event(Recorded::new(event, None, String::new()));
         }
     }
 
@@ -242,7 +287,9 @@ mod tests {
     fn busy_key_does_not_displace_a_failure() {
         let mut history = History::new();
         push(&mut history, "peer_failed", 1);
-        push(&mut history, "update", 2 * EVENTS);
+        for _ in 0..2 * EVENTS {
+            history.push_key_event(Recorded::new("update", None, String::new()));
+        }
         let events = history.latest("all", 0);
         assert_eq!((events.len(), events[0].event), (SHOWN + 1, "peer_failed"));
         assert_eq!(history.latest("all", 2_000).len(), 1);

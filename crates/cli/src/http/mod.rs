@@ -6,6 +6,7 @@
 
 mod access;
 mod actions;
+mod drains;
 mod filter;
 mod filter_terms;
 mod history;

@@ -38,7 +38,7 @@ pub(super) fn find(service: &Service, text: &str) -> BTreeMap<PeerAddr, Offers> 
         let text = || format!("{}={}", entry.key, without_quotes(&entry.value));
         found.entry(entry.peer).or_default().add(text);
     }
-    let search = PatternSearch::new(text);
+    let search = search_for(service, text);
     for provider in service.services() {
         let Some(peer) = provider.peer else { continue };
         for pattern in provider.patterns.iter().filter(|pattern| search.matches(pattern)) {
@@ -50,7 +50,7 @@ pub(super) fn find(service: &Service, text: &str) -> BTreeMap<PeerAddr, Offers> 
 
 /// Says why [`find`] has found nothing.
 pub(super) fn explain(service: &Service, text: &str) -> String {
-    let search = PatternSearch::new(text);
+    let search = search_for(service, text);
     let unoffered = [
         (service.absent(), "is absent: no live member offers it"),
         (service.retired(), "is retired, and no live member offers it"),
@@ -70,4 +70,10 @@ pub(super) fn explain(service: &Service, text: &str) -> String {
         String::new()
     };
     format!("No live member has a key that starts with `{text}`, or a matching action.{advice}")
+}
+
+fn search_for(service: &Service, text: &str) -> PatternSearch {
+    let mut known = [service.absent(), service.retired(), service.patterns()].concat();
+    known.extend(service.services().into_iter().flat_map(|provider| provider.patterns));
+    PatternSearch::new(text, known.iter())
 }

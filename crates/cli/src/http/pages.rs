@@ -11,7 +11,7 @@ use grapevine_service::{Pattern, Service};
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use crate::http::actions::ActionList;
+use crate::http::actions::{ActionList, ActionQuery};
 use crate::http::filter;
 use crate::http::history::{Counts, History};
 use crate::http::offers::{self, Offers};
@@ -21,7 +21,7 @@ use crate::http::traffic::Samples;
 use crate::http::values::{listed, without_quotes};
 use crate::json_text::{self, Object};
 use crate::plain::printable_json;
-use crate::protocol::MemberLine;
+use crate::protocol::{MemberLine, OrphanedDrain};
 
 const JSON: &str = "application/json";
 /// How long metrics and lists are cached, since they are expensive to compute in a large cluster.
@@ -30,15 +30,17 @@ const FRESH: Duration = Duration::from_secs(1);
 const ENTRIES: usize = 1_000;
 /// The same limit for the keys shown in the member list.
 const LISTED_KEYS: usize = 8;
-const SCRIPTS: [(&str, &str); 9] = [
+const SCRIPTS: [(&str, &str); 11] = [
     ("/page.js", include_str!("page/page.js")),
     ("/actions.mjs", include_str!("page/actions.mjs")),
     ("/agent.mjs", include_str!("page/agent.mjs")),
     ("/dom.mjs", include_str!("page/dom.mjs")),
     ("/events.mjs", include_str!("page/events.mjs")),
+    ("/fields.mjs", include_str!("page/fields.mjs")),
     ("/format.mjs", include_str!("page/format.mjs")),
     ("/members.mjs", include_str!("page/members.mjs")),
     ("/shared.mjs", include_str!("page/shared.mjs")),
+    ("/summary.mjs", include_str!("page/summary.mjs")),
     ("/values.mjs", include_str!("page/values.mjs")),
 ];
 
@@ -114,6 +116,11 @@ struct State {
     peer: PeerAddr,
     cluster: String,
     health: Health,
+    /// Why other members may have newer shared keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stale: Option<String>,
+    /// How many saved keys are waiting for an operator's decision.
+    withheld: usize,
     counts: Counts,
     events: Vec<Recorded>,
     /// The number of the last event.
@@ -124,6 +131,7 @@ struct State {
 #[derive(Serialize)]
 struct MemberList {
     members: Vec<ListedMember>,
+    orphaned_drains: Vec<OrphanedDrain>,
     #[serde(skip_serializing_if = "Option::is_none")]
     filter_error: Option<String>,
     /// Why the filter or the search for offers has found nobody.
@@ -201,7 +209,11 @@ impl Pages {
                     self.members(&parameter("filter"), &parameter("keys"), &parameter("offers"));
                 self.state(&members, &parameter("kind"), after)
             }
-            "/actions" => self.actions(&parameter("search"), &parameter("state")),
+            "/actions" => self.actions(ActionQuery {
+                search: &parameter("search"),
+                state: &parameter("state"),
+                expanded: &parameter("expanded"),
+            }),
             "/shared" => self.shared_keys(&parameter("prefix")),
             "/shared/value" => self.shared_value(&parameter("key"), &parameter("version")),
             "/shared/history" => self.key_history(&parameter("key")),
@@ -238,8 +250,10 @@ impl Pages {
                 ListedMember { line, offers, matches }
             };
             let members = members.into_iter().map(line).collect();
-            serde_json::to_string(&MemberList { members, filter_error: error, filter_hint: hint })
-                .unwrap_or_default()
+            let orphaned_drains = OrphanedDrain::all(node);
+            let list =
+                MemberList { members, orphaned_drains, filter_error: error, filter_hint: hint };
+            serde_json::to_string(&list).unwrap_or_default()
         })
     }
 
@@ -254,6 +268,8 @@ impl Pages {
             peer: node.addr(),
             cluster: node.cluster(),
             health: node.health(),
+            stale: self.shared.stale_reason(),
+            withheld: node.stats().shared_keys_withheld,
             counts,
             events,
             last,
@@ -266,9 +282,9 @@ impl Pages {
         Response::new(JSON, printable_json(state.to_string()))
     }
 
-    fn actions(&self, search: &str, state: &str) -> Response {
-        let text = self.actions.get(&format!("{search:?} {state:?}"), || {
-            let list = ActionList::new(&self.service, &self.samples.oldest(), search, state);
+    fn actions(&self, query: ActionQuery<'_>) -> Response {
+        let text = self.actions.get(&format!("{query:?}"), || {
+            let list = ActionList::new(&self.service, &self.samples.oldest(), query);
             printable_json(serde_json::to_string(&list).unwrap_or_default())
         });
         Response::new(JSON, text.to_string())

@@ -2,20 +2,38 @@
 
 use grapevine_service::Pattern;
 
-/// Pairs that a pattern must have, such as `role:mail`, and words that it must contain.
+/// Further terms are ignored, because each costs a pass over all patterns.
+const TERMS: usize = 64;
+
+/// Pairs that a pattern must have, such as `role:mail`, and words that it must contain. A pair that
+/// no known pattern has is taken as a word, because someone may still be typing it.
 pub(super) struct PatternSearch {
     /// The whole search, if it is a valid pattern. This covers quotes and JSON.
     parsed: Option<Pattern>,
-    /// The parts of the search, in lowercase.
-    terms: Vec<String>,
+    terms: Vec<Term>,
+}
+
+/// A part of the search.
+struct Term {
+    /// It is in lowercase.
+    text: String,
+    is_whole_pair: bool,
 }
 
 impl PatternSearch {
-    pub(super) fn new(text: &str) -> PatternSearch {
+    pub(super) fn new<'a>(
+        text: &str,
+        known: impl Iterator<Item = &'a Pattern> + Clone,
+    ) -> PatternSearch {
         let parts: Vec<&str> = text.split([':', '=']).map(str::trim).collect();
         let compact = parts.join(":").to_lowercase();
         let terms = compact.split(|it: char| it.is_whitespace() || it == ',');
-        let terms: Vec<String> = terms.filter(|term| !term.is_empty()).map(Into::into).collect();
+        let term = |text: &str| {
+            let mut pairs = known.clone().flat_map(lowercase_pairs);
+            let is_whole_pair = text.contains(':') && pairs.any(|pair| pair == text);
+            Term { text: text.to_owned(), is_whole_pair }
+        };
+        let terms = terms.filter(|term| !term.is_empty()).take(TERMS).map(term).collect();
         PatternSearch { parsed: Pattern::from_typed(text).ok(), terms }
     }
 
@@ -30,9 +48,9 @@ impl PatternSearch {
         &self,
         patterns: impl Iterator<Item = &'a Pattern> + Clone,
     ) -> String {
-        let is_missing = |term: &&String| !patterns.clone().any(|it| has_term(it, term));
+        let is_missing = |term: &&Term| !patterns.clone().any(|it| has_term(it, term));
         match self.terms.iter().find(is_missing) {
-            Some(term) => format!("No action's pattern has `{term}`."),
+            Some(Term { text, .. }) => format!("No action's pattern has `{text}`."),
             None => "Each part of the search is in a pattern, but none has them all.".to_owned(),
         }
     }
@@ -46,15 +64,13 @@ fn has_pairs(pattern: &Pattern, wanted: &Pattern) -> bool {
     wanted.pairs().all(|pair| pattern.pairs().any(|own| own == pair))
 }
 
-fn has_term(pattern: &Pattern, term: &str) -> bool {
-    pattern.pairs().any(|(key, value)| {
-        let pair = format!("{key}:{value}").to_lowercase();
-        match term.split_once(':') {
-            Some((_, "")) => pair.starts_with(term),
-            Some(_) => pair == term,
-            None => pair.contains(term),
-        }
-    })
+fn has_term(pattern: &Pattern, term: &Term) -> bool {
+    lowercase_pairs(pattern)
+        .any(|pair| if term.is_whole_pair { pair == term.text } else { pair.contains(&term.text) })
+}
+
+fn lowercase_pairs(pattern: &Pattern) -> impl Iterator<Item = String> {
+    pattern.pairs().map(|(key, value)| format!("{key}:{value}").to_lowercase())
 }
 
 #[cfg(test)]
@@ -62,11 +78,12 @@ mod tests {
     use super::*;
 
     fn finds(search: &str, pattern: &str) -> bool {
-        PatternSearch::new(search).matches(&pattern.parse().unwrap())
+        let known = [pattern, "role:mai"].map(|it| it.parse::<Pattern>().unwrap());
+        PatternSearch::new(search, known.iter()).matches(&known[0])
     }
 
     #[test]
-    fn pairs_are_whole_and_words_are_not() {
+    fn only_known_pairs_must_be_whole() {
         let json = r#"{"role": "mail"}"#;
         for search in ["", "Mai", "role: mail", "role=mail", "role:", "send role:mail", json] {
             assert!(finds(search, "role:mail,cmd:send"), "{search}");
@@ -74,6 +91,7 @@ mod tests {
         for search in ["role:mai", "cmd:mail", "mail purge", "{}"] {
             assert!(!finds(search, "role:mail,cmd:send"), "{search}");
         }
+        assert!(finds("role:svc", "role:svc1"));
         assert!(finds("{}", "{}"));
         assert!(finds("to:\"a, b\"", "cmd:send,to:\"a, b\""));
     }

@@ -29,6 +29,9 @@ pub(super) struct Recorded {
     /// How many changes this event stands for, if it sums up a burst.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) count: Option<usize>,
+    /// Whether it is only listed until the next change of its burst.
+    #[serde(skip)]
+    pub(super) is_provisional: bool,
 }
 
 impl Recorded {
@@ -45,6 +48,7 @@ impl Recorded {
             written_ms: None,
             note: None,
             count: None,
+            is_provisional: false,
         }
     }
 }

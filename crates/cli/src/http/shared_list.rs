@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use grapevine_cluster::support::PastKind;
 use grapevine_cluster::{Key, SharedEntry, SharedKeys};
 use grapevine_embed::unix_milliseconds;
 use serde::Serialize;
@@ -19,8 +20,9 @@ pub(super) struct SharedList<'a> {
     prefix: &'a str,
     first: Vec<SharedEntry>,
     count: usize,
-    /// Whether the prefix is itself a key that is gone, but still has a history.
-    was_key: bool,
+    /// What became of the key that the prefix names, if it is gone but still has a history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ending: Option<PastKind>,
     /// A key that contains the prefix, if none starts with it.
     #[serde(skip_serializing_if = "Option::is_none")]
     similar: Option<Key>,
@@ -33,7 +35,7 @@ impl<'a> SharedList<'a> {
     pub(super) fn new(shared: &SharedKeys, typed: &'a str) -> SharedList<'a> {
         let is_exact = typed == typed.trim()
             || shared.snapshot_so_far(typed).count() > 0
-            || was_key(shared, typed);
+            || ending(shared, typed).is_some();
         let prefix = if is_exact { typed } else { typed.trim() };
         let all = shared.snapshot_so_far(prefix);
         let count = all.count();
@@ -45,16 +47,18 @@ impl<'a> SharedList<'a> {
             prefix,
             first,
             count,
-            was_key: was_key(shared, prefix),
+            ending: ending(shared, prefix),
             similar: if count == 0 { similar(shared, prefix) } else { None },
             now_ms: unix_milliseconds(SystemTime::now()),
         }
     }
 }
 
-fn was_key(shared: &SharedKeys, key: &str) -> bool {
-    shared.entry_so_far(key).is_none()
-        && shared.history(key).is_some_and(|it| !it.changes.is_empty())
+fn ending(shared: &SharedKeys, key: &str) -> Option<PastKind> {
+    if shared.entry_so_far(key).is_some() {
+        return None;
+    }
+    Some(shared.history(key)?.changes.pop()?.change)
 }
 
 fn similar(shared: &SharedKeys, prefix: &str) -> Option<Key> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use grapevine_service::{Pattern, PatternStats, Service};
+use grapevine_service::{Pattern, PatternStats, Service, ServiceStats};
 use parking_lot::Mutex;
 use serde::Serialize;
 
@@ -21,6 +21,16 @@ pub(super) struct Samples(Mutex<VecDeque<Arc<Sample>>>);
 pub(super) struct Sample {
     pub(super) taken: Instant,
     counters: BTreeMap<Pattern, Traffic>,
+    failures: Failures,
+}
+
+/// The failed calls in some period, including those that no pattern accounts for.
+#[derive(Clone, Copy, Default, Serialize)]
+pub(super) struct Failures {
+    /// Both made and received calls count.
+    failed_calls: u64,
+    /// How many of them matched no pattern.
+    unmatched_calls: u64,
 }
 
 /// A pattern's calls in some period.
@@ -32,9 +42,6 @@ pub(super) struct Traffic {
     /// The calls received from other members.
     #[serde(skip_serializing_if = "Calls::is_empty")]
     pub(super) received: Calls,
-    /// How many calls failed because the pattern had no provider.
-    #[serde(skip)]
-    pub(super) refused: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
@@ -47,15 +54,16 @@ pub(super) struct Calls {
 impl Samples {
     /// Reads the counters regularly, until the service is closed.
     pub(super) fn record(service: &Service) -> std::io::Result<Arc<Samples>> {
-        let start = Sample { taken: Instant::now(), counters: BTreeMap::new() };
+        let start = Sample::new(BTreeMap::new(), Failures::default());
         let samples = Arc::new(Samples(Mutex::new([Arc::new(start)].into())));
         let recording = samples.clone();
         let service = service.clone();
         spawn("http-traffic", move || {
             while !service.is_closed() {
                 std::thread::sleep(SAMPLE_INTERVAL);
-                let patterns = service.stats().patterns;
-                recording.add(patterns.iter().map(|it| (it.pattern.clone(), it.into())).collect());
+                let stats = service.stats();
+                let counters = stats.patterns.iter().map(|it| (it.pattern.clone(), it.into()));
+                recording.add(Sample::new(counters.collect(), Failures::from(&stats)));
             }
         })?;
         Ok(samples)
@@ -66,16 +74,29 @@ impl Samples {
         self.0.lock()[0].clone()
     }
 
-    fn add(&self, counters: BTreeMap<Pattern, Traffic>) {
+    fn add(&self, sample: Sample) {
         let mut samples = self.0.lock();
         if samples.len() == SAMPLES {
             samples.pop_front();
         }
-        samples.push_back(Arc::new(Sample { taken: Instant::now(), counters }));
+        samples.push_back(Arc::new(sample));
     }
 }
 
 impl Sample {
+    fn new(counters: BTreeMap<Pattern, Traffic>, failures: Failures) -> Sample {
+        Sample { taken: Instant::now(), counters, failures }
+    }
+
+    /// Returns the failures since this sample.
+    pub(super) fn failures_until(&self, now: &ServiceStats) -> Failures {
+        let now = Failures::from(now);
+        Failures {
+            failed_calls: now.failed_calls.saturating_sub(self.failures.failed_calls),
+            unmatched_calls: now.unmatched_calls.saturating_sub(self.failures.unmatched_calls),
+        }
+    }
+
     /// Returns what a pattern's counters have gained since this sample.
     pub(super) fn until(&self, pattern: &Pattern, now: Traffic) -> Traffic {
         // The counters restart from zero if the service evicts the pattern, and it comes back.
@@ -84,8 +105,9 @@ impl Sample {
 }
 
 impl Traffic {
-    pub(super) fn has_errors(&self) -> bool {
-        self.made.errors > 0 || self.received.errors > 0
+    /// Returns the higher of the two shares of failed calls, rounded up to a whole percentage.
+    pub(super) fn error_percent(&self) -> u64 {
+        self.made.error_percent().max(self.received.error_percent())
     }
 
     /// Returns the higher of the two mean latencies in microseconds, if there were any calls.
@@ -97,7 +119,6 @@ impl Traffic {
         Some(Traffic {
             made: self.made.minus(&earlier.made)?,
             received: self.received.minus(&earlier.received)?,
-            refused: self.refused.checked_sub(earlier.refused)?,
         })
     }
 }
@@ -109,12 +130,24 @@ impl From<&PatternStats> for Traffic {
         Traffic {
             made: calls(stats.calls, stats.call_errors, stats.call_time),
             received: calls(stats.requests, stats.request_errors, stats.request_time),
-            refused: stats.absent_calls,
+        }
+    }
+}
+
+impl From<&ServiceStats> for Failures {
+    fn from(stats: &ServiceStats) -> Failures {
+        Failures {
+            failed_calls: stats.call_errors.saturating_add(stats.request_errors),
+            unmatched_calls: stats.unmatched_calls,
         }
     }
 }
 
 impl Calls {
+    fn error_percent(&self) -> u64 {
+        self.errors.saturating_mul(100).div_ceil(self.count.max(1))
+    }
+
     fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -144,12 +177,12 @@ mod tests {
     fn only_calls_since_the_oldest_sample_count() {
         let pattern: Pattern = "cmd:pdf".parse().unwrap();
         let samples = Samples(Mutex::default());
-        samples.add(BTreeMap::new());
+        samples.add(Sample::new(BTreeMap::new(), Failures::default()));
         let earlier = made(100, 7, 500);
         let since_oldest = |now| samples.oldest().until(&pattern, now);
         for _ in 0..SAMPLES {
             assert_eq!(since_oldest(earlier), earlier);
-            samples.add([(pattern.clone(), earlier)].into());
+            samples.add(Sample::new([(pattern.clone(), earlier)].into(), Failures::default()));
         }
         assert_eq!(since_oldest(earlier).latency_us(), None);
         assert_eq!(since_oldest(made(102, 7, 2_100)), made(2, 0, 1_600));

@@ -114,10 +114,10 @@ fn page_lists_members_by_the_keys_and_actions_that_they_offer() {
     let offers =
         |search| json_of(addr, &format!("/state?offers={search}"))["members"][0]["offers"].take();
     assert_eq!(offers("web/"), json!({"first": ["web/1=a", "web/2=b", "web/3=c"], "count": 4}));
-    for search in ["cmd:now", "role:time,cmd:now", "time", "role:+time"] {
+    for search in ["cmd:now", "role:time,cmd:now", "time", "role:+time", "cmd:no"] {
         assert_eq!(offers(search), json!({"first": ["cmd:now,role:time"], "count": 1}));
     }
-    for search in ["", "eb", "cmd:no", "role:time,cmd:then"] {
+    for search in ["", "eb", "cmd:not", "role:time,cmd:then"] {
         assert_eq!(offers(search), Value::Null, "{search}");
     }
 }

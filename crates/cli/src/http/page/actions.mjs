@@ -2,7 +2,7 @@
 
 import { $, draw, element } from './dom.mjs';
 import { duration, milliseconds } from './format.mjs';
-import { offersLink } from './members.mjs';
+import { dialogIds } from './members.mjs';
 
 /**
  * @typedef {import('./members.mjs').Member} Member
@@ -11,8 +11,12 @@ import { offersLink } from './members.mjs';
  *
  * @typedef {object} Action
  * @property {string} pattern
+ * @property {string} id
  * @property {string} state
  * @property {boolean} failing
+ * @property {string} [stand_in]
+ * @property {number} calls_in_progress
+ * @property {number} requests_in_progress
  * @property {Provider[]} providers
  * @property {number} provider_count
  * @property {string} [last_provider]
@@ -24,66 +28,134 @@ import { offersLink } from './members.mjs';
  * @property {number} count
  * @property {number} total
  * @property {number} absent
+ * @property {number} uncalled
  * @property {number} failing
+ * @property {number} failed_calls
+ * @property {number} unmatched_calls
  * @property {number} period_ms
  * @property {string} [hint]
+ *
+ * @typedef {{drained: Set<string>, dialogIds: Map<string, string>}} Hosts the members, by address
  */
 
 /** @type {Record<string, string>} */
-const SIGNS = { served: '●', failing: '✕', absent: '▲', retired: '○', gone: '○' };
+const SIGNS = { served: '●', failing: '✕', absent: '▲', covered: '○', retired: '○', gone: '○' };
 // The bars are relative to the slowest action, but stay short if all are faster than this.
 const FULL_BAR_MS = 100;
+
+/** The `id` of the action whose providers are all listed. */
+export let expandedAction = '';
+
+/** @param {string} id */
+export function toggleProviders(id) {
+  expandedAction = id === expandedAction ? '' : id;
+}
 
 /**
  * @param {ActionList} list
  * @param {Member[]} members
  */
-export function drawActions({ first, count, total, period_ms: period, hint }, members) {
-  $('actions-section').hidden = !total;
-  $('actions-table').hidden = !count;
+export function drawActions({ first, count, total, unmatched_calls: unmatched, period_ms: period, hint }, members) {
+  $('actions-section').hidden = !total && !unmatched;
+  $('actions-table').hidden = !count && !unmatched;
   const matching = count < total ? `${count} of ${total}` : '';
   draw($('actions-count'), count > first.length ? `the first ${first.length} of ${count}` : matching);
   draw($('actions-hint'), hint ?? `Calls at this agent in the last ${duration(period)}. Failing and slow actions come first.`);
   const drained = new Set(members.filter(member => member.drained).map(member => member.peer));
+  const hosts = { drained, dialogIds: dialogIds(members) };
   const latencies = first.flatMap(({ made, received }) => [made, received]).map(calls => calls ? meanMs(calls) : 0);
   const scale = { period, slowest: Math.max(FULL_BAR_MS, ...latencies) };
-  draw($('actions'), ...first.map(action => actionRow(action, drained, scale)));
+  draw($('actions'), unmatched > 0 && unmatchedRow(unmatched, period), ...first.map(action => actionRow(action, hosts, scale)));
+}
+
+/**
+ * @param {number} count
+ * @param {number} period
+ */
+function unmatchedRow(count, period) {
+  return element('tr', { 'data-id': 'unmatched', class: 'failing' },
+    element('td', {}, element('div', { class: 'pattern' }, 'Calls that match no action'), stateLabel('failing', 'calls fail')),
+    element('td', { class: 'dim' }, 'Their pattern may be retired or misspelled, or its providers may be down.'),
+    element('td', {}, element('div', { class: 'calls made' }, ...rateAndErrors('made', { count, errors: count }, period))));
 }
 
 /**
  * @param {Action} action
- * @param {Set<string>} drained the addresses of the drained members
+ * @param {Hosts} hosts
  * @param {{period: number, slowest: number}} scale
  */
-function actionRow(action, drained, scale) {
-  const { pattern, state, failing, made, received } = action;
-  const status = failing ? 'failing' : state;
+function actionRow(action, hosts, scale) {
+  const { pattern, made, received } = action;
+  const running = inProgress(action);
+  const { status, text } = describe(action);
   return element('tr', { 'data-id': pattern, class: status },
-    element('td', {},
-      element('div', { class: 'pattern' }, pattern || '{}'),
-      element('span', { class: 'state' },
-        element('span', { 'aria-hidden': 'true' }, `${SIGNS[status]} `),
-        failing ? 'absent, calls fail' : state)),
-    element('td', { class: 'providers' }, ...providers(action, drained)),
+    element('td', {}, element('div', { class: 'pattern' }, pattern || '{}'), stateLabel(status, text)),
+    element('td', { class: 'providers' }, ...providers(action, hosts)),
     element('td', {},
       made && callsLine('made', made, scale),
       received && callsLine('received', received, scale),
-      !made && !received && element('span', { class: 'dim' }, 'no calls')));
+      // The line stays between calls, so that the rows below it don't jump.
+      element('div', { class: 'dim' }, made || received || running ? `in progress: ${running || 'none'}` : whyNoCalls(action))));
+}
+
+/** @param {Action} action */
+function describe({ state, failing, stand_in: standIn }) {
+  if (failing) return { status: 'failing', text: state === 'served' ? 'calls fail' : `${state}, calls fail` };
+  if (standIn !== undefined) return { status: 'covered', text: `goes to the fallback ${standIn || '{}'}` };
+  return { status: state, text: state };
+}
+
+/**
+ * @param {string} status
+ * @param {string} text
+ */
+function stateLabel(status, text) {
+  return element('span', { class: 'state' }, element('span', { 'aria-hidden': 'true' }, `${SIGNS[status]} `), text);
+}
+
+/**
+ * A call from this agent to itself is in both numbers, so they can't be added.
+ * @param {Action} action
+ */
+function inProgress({ calls_in_progress: made, requests_in_progress: handled }) {
+  return [made && `${made} made`, handled && `${handled} being handled`].filter(Boolean).join(', ');
+}
+
+/** @param {Action} action */
+function whyNoCalls({ state, provider_count: count, stand_in: standIn }) {
+  if (standIn !== undefined) return "its calls count as the fallback's";
+  if (state === 'retired' && !count) return 'its calls go to another action, or match none';
+  return 'no calls at this agent';
 }
 
 /**
  * @param {Action} action
- * @param {Set<string>} drained
+ * @param {Hosts} hosts
  */
-function providers({ pattern, providers: named, provider_count: count, last_provider: last }, drained) {
+function providers({ id, providers: named, provider_count: count, last_provider: last }, hosts) {
   if (!count) return [element('span', { class: 'dim' }, last ? `last offered by ${last}` : 'no provider')];
-  const items = named.map(({ name, peer, fallback, local }) => element('span', { class: 'provider' },
-    peer ? element('a', { href: `#${peer}`, 'data-member': peer }, name) : name,
+  const items = named.map(provider => providerItem(provider, hosts));
+  const isExpanded = id === expandedAction;
+  const more = count > named.length && `and ${count - named.length} more`;
+  if (more && isExpanded) items.push(element('span', {}, more));
+  if (more || isExpanded) {
+    const attributes = { class: 'link', 'data-id': 'more', 'data-providers': id, 'aria-expanded': String(isExpanded) };
+    items.push(element('button', attributes, isExpanded ? 'show fewer' : more));
+  }
+  return items.flatMap((item, index) => index ? [', ', item] : [item]);
+}
+
+/**
+ * @param {Provider} provider
+ * @param {Hosts} hosts
+ */
+function providerItem({ name, peer = '', fallback, local }, hosts) {
+  const member = hosts.dialogIds.get(peer) ?? peer;
+  return element('span', { class: 'provider', 'data-id': `${name} ${peer} ${local}` },
+    member ? element('a', { href: `#${encodeURIComponent(member)}`, 'data-member': member }, name) : name,
     fallback && element('span', { class: 'dim' }, ' (fallback)'),
     local && element('span', { class: 'dim' }, ' (not advertised)'),
-    drained.has(peer ?? '') && element('span', { class: 'warning' }, ' (drained)')));
-  if (count > named.length) items.push(offersLink(pattern || '{}', `and ${count - named.length} more`));
-  return items.flatMap((item, index) => index ? [', ', item] : [item]);
+    hosts.drained.has(peer) && element('span', { class: 'warning' }, ' (drained)'));
 }
 
 /**
@@ -92,15 +164,25 @@ function providers({ pattern, providers: named, provider_count: count, last_prov
  * @param {{period: number, slowest: number}} scale
  */
 function callsLine(direction, calls, { period, slowest }) {
-  const { count, errors } = calls;
   const latency = meanMs(calls);
   return element('div', { class: `calls ${direction}` },
+    ...rateAndErrors(direction, calls, period),
+    element('span', { class: 'latency' }, milliseconds(latency),
+      element('meter', { value: (latency / slowest).toFixed(2), 'aria-hidden': 'true' })));
+}
+
+/**
+ * @param {string} direction
+ * @param {{count: number, errors: number}} calls
+ * @param {number} period
+ */
+function rateAndErrors(direction, { count, errors }, period) {
+  return [
     element('span', { class: 'rate', title: `${count} ${direction}` },
       `${rounded(count * 1000 / period)}/s `, element('span', { class: 'dim' }, direction)),
     element('span', { class: errors ? 'errors bad' : 'errors dim', title: `${errors} of ${count}` },
       errors ? `${rounded(100 * errors / count)}% fail` : 'none'),
-    element('span', { class: 'latency' }, milliseconds(latency),
-      element('meter', { value: (latency / slowest).toFixed(2), 'aria-hidden': 'true' })));
+  ];
 }
 
 /** @param {Calls} calls */

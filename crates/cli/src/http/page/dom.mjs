@@ -1,5 +1,7 @@
 // Builds and updates elements. Data from the cluster is inserted as text, never as HTML.
 
+import { visible } from './format.mjs';
+
 /** @typedef {Node | string | false | undefined} Child */
 
 /** @param {string} id */
@@ -12,7 +14,7 @@ export const $ = id => /** @type {HTMLElement} */ (document.getElementById(id));
  */
 export function element(name, attributes, ...children) {
   const made = document.createElement(name);
-  for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
+  for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, key === 'title' ? visible(value) : value);
   made.append(...nodes(children));
   return made;
 }
@@ -31,7 +33,8 @@ export function draw(parent, ...children) {
   for (const [id, node] of wanted) {
     const old = present.get(id);
     if (old) update(old, node);
-    if (old === next) next = next.nextSibling;
+    // Moving an element takes the focus from it, so the others move around it instead.
+    if (old && (old === next || old.contains(document.activeElement))) next = old.nextSibling;
     else parent.insertBefore(old ?? node, next);
   }
 }
@@ -40,7 +43,7 @@ export function draw(parent, ...children) {
 function nodes(children) {
   return children.flatMap(child => {
     if (!child) return [];
-    return typeof child === 'string' ? new Text(child) : child;
+    return typeof child === 'string' ? new Text(visible(child)) : child;
   });
 }
 

@@ -27,6 +27,7 @@ const EVENTS = {
   reconnected: 'This node is no longer isolated', name_conflict: 'is also the name of the member',
   ready: 'This node is ready', reported_failed: 'had reported this node as failed',
   wrong_cluster: 'Wrong cluster', missed: 'Missed', stopped: 'The node has stopped',
+  drained: 'was drained', undrained: 'is no longer drained',
   shared_set: 'set the shared key', shared_deleted: 'deleted the shared key',
   shared_expired: 'Expired: the shared key', shared_removed: 'Removed: the shared key',
 };

@@ -1,8 +1,9 @@
-// The page's header, the members' cards, and the details of one member.
+// The members' cards, and the details of one member.
 
 import { get, Refusal } from './agent.mjs';
 import { $, draw, element } from './dom.mjs';
-import { counted, duration, milliseconds } from './format.mjs';
+import { fieldLink } from './fields.mjs';
+import { counted, duration, milliseconds, timeLeft } from './format.mjs';
 import { valueCell } from './values.mjs';
 
 /**
@@ -21,72 +22,66 @@ import { valueCell } from './values.mjs';
  * @property {boolean} [matches]
  * @property {string} [zone]
  * @property {number} [phi]
- * @property {{note?: string, ttl_ms?: number}} [drained]
+ * @property {Drain} [drained]
  * @property {{rtt_ms: number, min_rtt_ms: number, age_ms: number, congested: boolean}} [path]
  * @property {Record<string, string>} [values]
  * @property {{first: string[], count: number}} [offers]
  *
- * @typedef {{cluster: string, health: string, members: Member[], filter_error?: string, filter_hint?: string}} State
+ * @typedef {object} State
+ * @property {string} cluster
+ * @property {string} health
+ * @property {string} [stale]
+ * @property {number} withheld
+ * @property {Member[]} members
+ * @property {OrphanedDrain[]} orphaned_drains
+ * @property {string} [filter_error]
+ * @property {string} [filter_hint]
+ *
+ * @typedef {{note?: string, ttl_ms?: number}} Drain
+ * @typedef {Drain & {name: string}} OrphanedDrain a drain whose member is gone
  * @typedef {{key: string, value: string, version: number, ttl_ms?: number}} Entry
  */
 
 /** @type {Record<string, string>} */
 const SIGNS = { joining: '◐', alive: '●', failed: '✕', left: '○', suspected: '▲', duplicate: '▲' };
-/** @type {Record<string, string>} */
-const HEALTH = {
-  joined: 'joined', alone: 'alone: no other known members', joining: 'joining: waiting for the cluster state',
-  isolated: 'isolated: cannot reach any other member', leaving: 'leaving',
-  duplicate: "duplicate: another member had this node's name first",
-};
 const ORDER = ['failed', 'joining', 'alive', 'left'];
 const MANY = 60;
 
 /**
  * @param {State} state
- * @param {{absent: number, failing: number}} actions
- */
-export function drawHead({ cluster, health, members }, { absent, failing }) {
-  const labels = count(members.map(label));
-  const warnings = ['suspected', 'duplicate'].filter(name => labels.has(name));
-  draw($('cluster'), cluster);
-  $('cluster').dataset.title = `${cluster}: ${counted(members.length, 'member')}`;
-  draw($('health'), HEALTH[health] || health);
-  const color = warnings.length ? 'warning' : 'good';
-  $('health').className = ['joined', 'alone'].includes(health) ? color : 'bad';
-  draw($('self'), `as ${members[0].name} sees it`);
-  const versions = count(members.filter(member => member.state === 'alive').map(member => member.software));
-  const drained = members.filter(member => member.drained).length;
-  const uncalled = absent - failing;
-  draw($('counts'),
-    counter('alive', labels.get('alive')),
-    ...warnings.map(name => counter(name, labels.get(name), 'warning')),
-    counter('failed', labels.get('failed'), labels.has('failed') ? 'bad' : ''),
-    counter('left', labels.get('left')),
-    drained > 0 && counter('drained', drained, 'warning'),
-    failing > 0 && counter(`absent ${failing === 1 ? 'action' : 'actions'} with failing calls`, failing, 'bad'),
-    uncalled > 0 && counter(`absent ${uncalled === 1 ? 'action' : 'actions'} without calls`, uncalled, 'warning'),
-    ...versions.size > 1 ? [...versions].sort().map(([version, number]) => counter(`running ${version}`, number)) : []);
-}
-
-/**
- * @param {State} state
  * @param {string} wantedState
+ * @param {string} filter which the agent has already applied to the members
  * @param {string} search the key prefix or action by which members are listed
  */
-export function drawMembers({ members, filter_error: error, filter_hint: hint }, wantedState, search) {
+export function drawMembers({ members, orphaned_drains: drains, filter_error: error, filter_hint: hint }, wantedState, filter, search) {
   const found = members.filter(member => member.matches && (!search || member.offers));
   const shown = found.filter(member => ['', member.state, member.drained && 'drained'].includes(wantedState));
   shown.sort((a, b) => ORDER.indexOf(a.state) - ORDER.indexOf(b.state) || a.name.localeCompare(b.name, 'en', { numeric: true }));
-  draw($('shown'), error ?? (shown.length < members.length && `${shown.length} of ${members.length}`));
+  const foundDrains = drains.filter(drain => matchesDrain(filter, drain) && !search);
+  const shownDrains = ['', 'drained'].includes(wantedState) ? foundDrains : [];
+  const cards = shown.length + shownDrains.length;
+  const total = members.length + drains.length;
+  draw($('shown'), error ?? (cards < total && `${cards} of ${total}`));
   $('shown').className = error ? 'bad' : 'dim';
-  draw($('members-hint'), !shown.length && !error && (hint ?? whyNone(found.length, wantedState)));
+  draw($('members-hint'), !cards && !error && (hint ?? whyNone(found.length + foundDrains.length, wantedState)));
   const list = $('members');
   list.classList.toggle('many', shown.length > MANY);
   // Cards are as wide as the longest name or address, so that these only wrap on a narrow screen.
   const longest = shown.reduce((most, member) => Math.max(most, member.name.length + 15, member.peer.length + 5), 24);
   list.style.setProperty('--width', `${longest}ch`);
   const [[usualVersion]] = [...count(members.map(member => member.software))].sort((a, b) => b[1] - a[1]);
-  draw(list, ...shown.map(member => card(member, usualVersion)));
+  const ids = dialogIds(members);
+  draw(list, ...shownDrains.map(drainCard), ...shown.map(member => card(member, usualVersion, ids.get(member.peer) ?? member.peer)));
+}
+
+/**
+ * Returns what opens each member's dialog, by address. That is its name, which outlasts a restart on
+ * another port, unless several members have that name.
+ * @param {Member[]} members
+ */
+export function dialogIds(members) {
+  const names = count(members.map(member => member.name));
+  return new Map(members.map(({ name, peer }) => [peer, names.get(name) === 1 ? name : peer]));
 }
 
 /**
@@ -100,15 +95,16 @@ export async function loadMember(peer) {
     member = await get('member', { peer });
   } catch (error) {
     if (!(error instanceof Refusal && [404, 503].includes(error.status))) throw error;
-    return () => clearMember(peer, `Cannot show this member: ${error.message}`);
+    const reason = error.status === 404 ? 'this agent knows no such member. It may have been forgotten.' : error.message;
+    return () => clearMember(peer, `Cannot show this member: ${reason}`);
   }
   /** @type {HTMLElement[]} */
   const rows = [];
   for (const { key, value, version, ttl_ms: ttl } of member.entries) {
     rows.push(element('tr', { 'data-id': key },
-      element('td', {}, offersLink(key)),
+      element('td', {}, fieldLink('offers', key)),
       await valueCell(value, `${member.generation} ${version}`, 'member/value', { peer: member.peer, key }),
-      element('td', { class: 'expires' }, ttl !== undefined && `in ${duration(ttl)}`)));
+      element('td', { class: 'expires' }, ttl !== undefined && `in ${timeLeft(ttl)}`)));
   }
   return () => {
     draw($('member-title'), member.name === member.peer ? member.peer : `${member.name} (${member.peer})`);
@@ -120,7 +116,7 @@ export async function loadMember(peer) {
       `, Grapevine ${member.software}, ${counted(member.keys, 'key')}${part}`);
     draw($('member-path'), pathDetails(member));
     draw($('member-drain'), ...drainDetails(member));
-    const actions = member.actions.map(action => element('li', {}, offersLink(action || '{}')));
+    const actions = member.actions.map(action => element('li', {}, fieldLink('offers', action || '{}')));
     const remark = actionsRemark(member.state, actions.length, member.action_count);
     draw($('member-actions'), remark && element('li', { class: 'dim' }, remark), ...actions);
     draw($('member-keys'), ...rows);
@@ -159,31 +155,26 @@ function actionsRemark(state, listed, total) {
   return total ? `None now. It last offered${part}:` : 'None now, and this agent has no record of earlier ones.';
 }
 
-/** @param {Member} member */
+/** @param {{drained?: Drain}} member */
 function drainDetails({ drained }) {
   if (!drained) return [];
   const { note, ttl_ms: ttl } = drained;
   return [
-    element('span', { class: 'warning' }, ttl === undefined ? 'drained' : `drained for another ${duration(ttl)}`),
+    element('span', { class: 'warning' }, ttl === undefined ? 'drained' : `drained for another ${timeLeft(ttl)}`),
     note && element('span', { class: 'note' }, note),
   ];
 }
 
 /** @param {string[]} names */
-function count(names) {
+export function count(names) {
   /** @type {Map<string, number>} */
   const counts = new Map();
   for (const name of names) counts.set(name, (counts.get(name) || 0) + 1);
   return counts;
 }
 
-/** @param {string} name */
-function counter(name, number = 0, color = '') {
-  return element('div', { 'data-id': name }, element('dt', {}, name), element('dd', { class: color }, String(number)));
-}
-
 /** @param {Member} member */
-function label({ state, suspected, duplicate }) {
+export function label({ state, suspected, duplicate }) {
   if (state !== 'alive') return state;
   if (suspected) return 'suspected';
   return duplicate ? 'duplicate' : state;
@@ -192,8 +183,9 @@ function label({ state, suspected, duplicate }) {
 /**
  * @param {Member} member
  * @param {string} usualVersion
+ * @param {string} dialogId
  */
-function card(member, usualVersion) {
+function card(member, usualVersion, dialogId) {
   const { name, peer, software } = member;
   const status = label(member);
   const isOther = software !== usualVersion;
@@ -203,8 +195,8 @@ function card(member, usualVersion) {
   const zone = member.zone ? `zone ${member.zone}, ` : '';
   const more = `${member.self ? 'this node, ' : ''}${zone}${member.state} for ${duration(member.since_ms)}, ${counted(member.keys, 'key')}`;
   const title = `${name}: ${status}, version ${software}, ${more}`;
-  return element('li', { 'data-id': peer },
-    element('button', { class: isOther ? `${status} other` : status, 'data-member': peer, title },
+  return element('li', { 'data-id': dialogId },
+    element('button', { class: isOther ? `${status} other` : status, 'data-member': dialogId, title },
       element('span', { class: 'sign', 'aria-hidden': 'true' }, SIGNS[status]),
       element('span', { class: 'name' }, name),
       element('span', { class: 'state' }, isOther ? `${status}, ${software}` : status),
@@ -214,6 +206,28 @@ function card(member, usualVersion) {
       element('span', { class: 'offers', title: offers }, offers),
       element('span', { class: member.indirect || member.path?.congested ? 'path bad' : 'path' }, pathSummary(member)),
       element('span', { class: 'more' }, more)));
+}
+
+/**
+ * A drain without a member has only its name and its labels to match.
+ * @param {string} filter
+ * @param {OrphanedDrain} drain
+ */
+function matchesDrain(filter, { name }) {
+  const shown = `${name} drained gone`.toLowerCase();
+  const entries = [`name=${name}`, 'state=drained', 'state=gone'];
+  return filter.split(/[\s,]+/).every(term => entries.includes(term) || shown.includes(term.toLowerCase()));
+}
+
+/** @param {OrphanedDrain} drain */
+function drainCard(drain) {
+  return element('li', { 'data-id': `drain of ${drain.name}` },
+    element('div', { class: 'gone' },
+      element('span', { class: 'sign', 'aria-hidden': 'true' }, SIGNS.left),
+      element('span', { class: 'name' }, drain.name),
+      element('span', { class: 'state' }, 'gone'),
+      element('span', { class: 'drain' }, ...drainDetails({ drained: drain })),
+      element('span', { class: 'more' }, 'The next member with this name starts drained, unless you run `grapevine undrain`.')));
 }
 
 /** @param {Member} member */
@@ -231,12 +245,4 @@ function pathDetails({ self, path, indirect }) {
   if (!path) return 'The path to this member is unmeasured.';
   const times = `${milliseconds(path.rtt_ms)} (minimum ${milliseconds(path.min_rtt_ms)})`;
   return `Round trip ${times}, ${path.congested ? '' : 'not '}congested, measured ${duration(path.age_ms)} ago`;
-}
-
-/**
- * Returns a link to the list of the members that offer this key or action.
- * @param {string} offer
- */
-export function offersLink(offer, text = offer) {
-  return element('a', { href: `?${new URLSearchParams({ offers: offer })}` }, text);
 }

@@ -1,12 +1,14 @@
 // Polls the agent, and keeps the filters and the open dialog in the URL, so that it can be shared.
 // Each update replaces all data, so nothing is left over when the agent restarts.
 
-import { drawActions } from './actions.mjs';
+import { drawActions, expandedAction, toggleProviders } from './actions.mjs';
 import { drawWarning, get, reportFailure, reportSuccess, stopwatch } from './agent.mjs';
 import { $, draw } from './dom.mjs';
 import { drawEvents } from './events.mjs';
-import { clearMember, drawHead, drawMembers, loadMember } from './members.mjs';
+import { readField } from './fields.mjs';
+import { clearMember, drawMembers, loadMember } from './members.mjs';
 import { loadHistory, loadShared } from './shared.mjs';
+import { drawSummary } from './summary.mjs';
 import { toggleValue } from './values.mjs';
 
 const CONTROLS = ['action', 'action-state', 'filter', 'offers', 'state', 'keys', 'shared', 'kind'];
@@ -19,21 +21,21 @@ let updates = 0;
 async function update() {
   const number = ++updates;
   const age = stopwatch();
-  const offers = $('offers').value.trim();
-  const keys = $('keys').value.split(/[\s,]+/).join();
+  const offers = readField('offers').trim();
+  const keys = readField('keys').split(/[\s,]+/).join();
   try {
     const [state, actions, drawShared, ...dialogs] = await Promise.all([
-      get('state', { filter: $('filter').value, keys, offers, kind: $('kind').value }),
-      get('actions', { search: $('action').value, state: $('action-state').value }),
-      loadShared($('shared').value),
+      get('state', { filter: readField('filter'), keys, offers, kind: $('kind').value }),
+      get('actions', { search: readField('action'), state: $('action-state').value, expanded: expandedAction }),
+      loadShared(readField('shared')),
       openMember && loadMember(openMember),
       openHistory && loadHistory(openHistory),
     ]);
     // Another update has overtaken this one.
     if (number !== updates) return;
-    drawHead(state, actions);
+    drawSummary(state, actions);
     drawActions(actions, state.members);
-    drawMembers(state, $('state').value, offers);
+    drawMembers(state, $('state').value, readField('filter'), offers);
     drawEvents(state);
     drawShared(state.health === 'joining');
     for (const drawDialog of dialogs.filter(Boolean)) drawDialog();
@@ -53,7 +55,7 @@ async function run() {
 
 // The URL is relative, because the history refuses one that lacks the page's `user:TOKEN@`.
 function viewUrl() {
-  const chosen = [...CONTROLS.map(id => [id, $(id).value]), ['history', openHistory]];
+  const chosen = [...CONTROLS.map(id => [id, readField(id)]), ['history', openHistory]];
   const query = String(new URLSearchParams(chosen.filter(([id, value]) => value && value !== DEFAULTS[id])));
   return location.pathname + (query && `?${query}`) + (openMember && `#${openMember.replaceAll('%', '%25')}`);
 }
@@ -83,6 +85,14 @@ function dialogOpened() {
 function dialogClosed() {
   if (history.state?.isDialog) history.back();
   else viewChanged();
+}
+
+// Back returns to the view that had the link.
+function fillIn(id, value) {
+  $(id).value = value;
+  showMember('');
+  history.pushState(null, '', viewUrl());
+  $(id).scrollIntoView({ block: 'nearest' });
 }
 
 // An empty name closes the dialog.
@@ -131,18 +141,17 @@ window.addEventListener('popstate', () => {
   update();
 });
 document.addEventListener('click', event => {
-  const target = event.target.closest('[data-member], [data-history], [data-expand]');
+  const target = event.target.closest('[data-member], [data-history], [data-expand], [data-providers], [data-field]');
   if (!target) return;
   event.preventDefault();
-  const { member, history: key, expand } = target.dataset;
+  const { member, history: key, expand, providers, field, value } = target.dataset;
   if (member) showMember(member);
   if (key) showHistory(key);
-  if (expand) {
-    toggleValue(expand);
-    update();
-  } else {
-    dialogOpened();
-  }
+  if (expand) toggleValue(expand);
+  if (providers) toggleProviders(providers);
+  if (field) fillIn(field, value);
+  if (member || key) dialogOpened();
+  else update();
 });
 document.addEventListener('visibilitychange', () => {
   drawWarning();

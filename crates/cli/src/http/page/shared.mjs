@@ -2,18 +2,21 @@
 
 import { get, Refusal } from './agent.mjs';
 import { $, draw, element } from './dom.mjs';
-import { duration } from './format.mjs';
+import { fieldLink } from './fields.mjs';
+import { duration, timeLeft } from './format.mjs';
 import { valueCell } from './values.mjs';
 
 /**
  * @typedef {{writer: string, written_ms: number, version: string, note?: string}} Write
  * @typedef {Write & {key: string, value: string, ttl_ms?: number}} Entry
- * @typedef {{prefix: string, first: Entry[], count: number, was_key: boolean, similar?: string, now_ms: number}} List
+ * @typedef {{prefix: string, first: Entry[], count: number, ending?: string, similar?: string, now_ms: number}} List
  * @typedef {Write & {change: string, value?: string, has_ttl: boolean, lost: boolean}} Change
  */
 
 // A shared key whose time is further ahead than this points to a wrong clock.
 const MAX_CLOCK_SKEW = 600_000;
+/** @type {Record<string, string>} */
+const ENDINGS = { deleted: 'was deleted', expired: 'has expired', removed: 'was removed' };
 
 /**
  * @param {string} key
@@ -31,16 +34,16 @@ export function historyLink(key, text = key) {
 export async function loadShared(typed) {
   /** @type {List} */
   const list = await get('shared', { prefix: typed });
-  const { prefix, first, count, was_key: wasKey, now_ms: now } = list;
+  const { prefix, first, count, ending, now_ms: now } = list;
   /** @type {HTMLElement[]} */
   const rows = [];
   for (const entry of first) rows.push(await sharedRow(entry, now));
   return isJoining => {
     const none = isJoining ? 'none yet' : 'none';
     const number = count > first.length ? `the first ${first.length} of ${count}` : '';
-    const status = count ? number : none;
-    draw($('shared-count'), status, status && wasKey && ' · ', wasKey && historyLink(prefix, 'history of this key'));
-    draw($('shared-hint'), ...count || !prefix || wasKey ? [] : whyNone(list));
+    draw($('shared-count'), count ? number : none);
+    if (ending) draw($('shared-hint'), `The key \`${prefix}\` ${ENDINGS[ending] ?? 'is gone'}. `, historyLink(prefix, 'Show its history'));
+    else draw($('shared-hint'), ...count || !prefix ? [] : whyNone(list));
     $('shared-table').hidden = !count;
     draw($('shared-keys'), ...rows);
   };
@@ -76,7 +79,7 @@ export async function loadHistory(key) {
 function whyNone({ prefix, similar }) {
   const reason = `No shared key starts with \`${prefix}\`, and this agent has no history of that key.`;
   if (similar === undefined) return [reason];
-  return [`${reason} Did you mean `, element('a', { href: `?${new URLSearchParams({ shared: similar })}` }, similar), '?'];
+  return [`${reason} Did you mean `, fieldLink('shared', similar), '?'];
 }
 
 /**
@@ -93,7 +96,7 @@ async function sharedRow({ key, value, version, writer, written_ms: written, not
     element('td', {}, historyLink(key)),
     await valueCell(value, version, 'shared/value', { key }),
     element('td', {}, `by ${writer}`, time, note && element('div', { class: 'note' }, note)),
-    element('td', { class: 'expires' }, ttl !== undefined && `in ${duration(ttl)}`));
+    element('td', { class: 'expires' }, ttl !== undefined && `in ${timeLeft(ttl)}`));
 }
 
 /**
