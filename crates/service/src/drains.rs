@@ -45,16 +45,22 @@ impl Drained {
     /// Returns the drain of the member with this name, as far as a node knows.
     pub fn of(node: &Node, name: &Name) -> Option<Drained> {
         let entry = node.shared().entry_so_far(&key_of(name))?;
-        drained_in(&entry).map(|_| Drained { note: entry.note, ttl: entry.ttl })
+        Drained::name_in(&entry).map(|_| Drained { note: entry.note, ttl: entry.ttl })
     }
 
     /// Returns every drain that a node knows, by the member's name.
     pub fn all(node: &Node) -> BTreeMap<Name, Drained> {
         let snapshot = node.shared().snapshot_so_far(&Drained::key_prefix());
         let drain = |entry: SharedEntry| {
-            Some((drained_in(&entry)?, Drained { note: entry.note, ttl: entry.ttl }))
+            Some((Drained::name_in(&entry)?, Drained { note: entry.note, ttl: entry.ttl }))
         };
         snapshot.entries().filter_map(drain).collect()
+    }
+
+    /// Returns the member that a shared entry drains, if it is a drain.
+    pub fn name_in(entry: &SharedEntry) -> Option<Name> {
+        let name = Name::from(entry.decode::<Stored>().ok()?.drained.as_str());
+        (key_of(&name) == *entry.key).then_some(name)
     }
 
     /// Returns a prefix that the keys of all drains have, even if a long name has been hashed.
@@ -87,7 +93,7 @@ impl Drains {
 
     /// Takes note of what a key among the routes holds now, if it is or was a drain.
     pub(crate) fn apply(&self, key: &Key, entry: Option<&SharedEntry>) {
-        let drained = entry.and_then(drained_in);
+        let drained = entry.and_then(Drained::name_in);
         let before = match &drained {
             Some(name) => self.names.lock().insert(key.clone(), name.clone()),
             None => self.names.lock().remove(key),
@@ -136,12 +142,6 @@ impl Drains {
         let write = self.shared.delete(&key_of(&name))?;
         Ok((name, write))
     }
-}
-
-/// Returns the member that an entry drains, if any.
-fn drained_in(entry: &SharedEntry) -> Option<Name> {
-    let name = Name::from(entry.decode::<Stored>().ok()?.drained.as_str());
-    (key_of(&name) == *entry.key).then_some(name)
 }
 
 /// No pattern is written with a `#` outside quotes.

@@ -92,6 +92,7 @@ pub struct PatternStats {
     pub requests_in_progress: u64,
     /// Whether the pattern has no provider although it is wanted: it is
     /// [recorded](crate::Service::absent), or a call has missed it since it lost the last one.
+    /// This is `false` while a fallback takes its calls.
     pub absent: bool,
     /// How many of `calls` found the pattern absent, and so failed or returned their default.
     pub absent_calls: u64,

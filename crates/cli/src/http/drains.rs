@@ -1,8 +1,7 @@
 //! Drains among the web page's events.
 
-use grapevine_cluster::{Change, Name, Removal, SharedEntry, SharedKeys, Watch};
+use grapevine_cluster::{Change, Removal, SharedEntry, SharedKeys, Watch};
 use grapevine_service::Drained;
-use serde::Deserialize;
 
 use crate::http::recorded::Recorded;
 
@@ -14,7 +13,7 @@ pub(super) fn watch(shared: &SharedKeys) -> Watch<SharedEntry> {
 /// Returns the event for a change that [`watch`] has reported, if it is about a drain.
 pub(super) fn event(change: &Change<SharedEntry>) -> Option<Recorded> {
     let entry = change.entry();
-    let name = Some(name_in(entry)?);
+    let name = Some(Drained::name_in(entry)?);
     Some(match (change, &entry.removal) {
         (Change::Added(_) | Change::Updated(_), _) => Recorded {
             note: entry.note.clone(),
@@ -26,13 +25,4 @@ pub(super) fn event(change: &Change<SharedEntry>) -> Option<Recorded> {
         (_, Some(Removal::Expired)) => Recorded::new("undrained", name, "(expired)".to_owned()),
         _ => Recorded::new("undrained", name, String::new()),
     })
-}
-
-/// The key won't do, because it only has the hash of a long name.
-fn name_in(entry: &SharedEntry) -> Option<Name> {
-    #[derive(Deserialize)]
-    struct Stored {
-        drained: String,
-    }
-    Some(Name::from(entry.decode::<Stored>().ok()?.drained.as_str()))
 }
