@@ -163,8 +163,8 @@ groups:
           summary: "The room for {{ $labels.room }} is {{ $value | humanizePercentage }} full"
           description: "Run `grapevine retire` for the absent patterns in `grapevine services` that are gone for good, or end the drains in `grapevine members` that you no longer need."
   - name: grapevine-actions
-    # An alert about calls begins only while the latest scrape still shows failures, and only if they
-    # began so long ago that a gap of 20 seconds can't explain them. `for` can't say that, because
+    # An alert about calls begins only when a scrape shows new failures, and only if the first ones
+    # were so long ago that a gap of 20 seconds can't explain them. `for` can't say that, because
     # an average outlasts its outage, and a single scrape may have no calls.
     interval: 15s
     rules:
@@ -203,11 +203,6 @@ groups:
           and grapevine_service_pattern_call_duration_seconds_count) or grapevine:moves:irate) > 0)
           > bool 0.05
       - record: grapevine:failing
-        labels: {cause: all_calls}
-        expr: >
-          (irate(grapevine_service_call_errors_total[150s]) and grapevine_service_call_errors_total)
-          / (irate(grapevine_service_calls_total[150s]) > 0) > bool 0.05
-      - record: grapevine:failing
         # This is never 0, so that it adds up if a provider keeps crashing. A counter can begin with
         # its first failure, which `increase` would miss. It is new if its member is, or if it was
         # missing five minutes ago for another reason than a failed scrape.
@@ -222,10 +217,23 @@ groups:
           unless (last_over_time(grapevine_service_pattern_absent_calls_total[1d] offset 5m)
           unless on (job, instance) grapevine_info offset 5m)))
       - record: grapevine:failing_since
-        # Failures end with a healthy scrape, or with more than a minute without calls.
+        # Failures end with a healthy scrape, or else a while after the last of them.
         expr: >
           (grapevine:failing_since or grapevine:failing * time())
-          and last_over_time(grapevine:failing[70s]) == 1
+          and (last_over_time(grapevine:failing{cause!="absence"}[5m]) == 1
+          or last_over_time(grapevine:failing{cause="absence"}[70s]))
+      - record: grapevine:new_failures
+        # A scrape since the last evaluation has added to at least three failures.
+        expr: >
+          sum by (job, pattern) (increase(grapevine_service_pattern_call_errors_total[5m])) > 2.5
+          and on (job, pattern) grapevine_service_pattern_call_errors_total
+          > grapevine_service_pattern_call_errors_total offset 15s
+          or sum by (job, pattern) (increase(grapevine_service_pattern_request_errors_total[5m])) > 2.5
+          and on (job, pattern) grapevine_service_pattern_request_errors_total
+          > grapevine_service_pattern_request_errors_total offset 15s
+          or sum by (job, pattern) (increase(grapevine_service_pattern_moved_calls_total[5m])) > 2.5
+          and on (job, pattern) grapevine_service_pattern_moved_calls_total
+          > grapevine_service_pattern_moved_calls_total offset 15s
       - record: grapevine:scrape_interval_seconds
         expr: >
           min by (job) (
@@ -234,15 +242,15 @@ groups:
           or idelta(grapevine_service_pattern_request_duration_seconds_count[150s])
           / irate(grapevine_service_pattern_request_duration_seconds_count[150s]) > 0)
       - record: grapevine:outage
-        # A gap shows in a counter for its own length and up to two scrape intervals, but in a gauge
-        # only for the one scrape that meets it.
+        # A gap adds to the counters for its own length, a scrape interval and an evaluation. A gauge
+        # only shows it in the one scrape that meets it.
         expr: >
           grapevine:failing == 1 and (
           time() - grapevine:failing_since{cause="absence"} > 70
-          or time() - grapevine:failing_since{cause="all_calls"} > 145
-          or time() - grapevine:failing_since{cause!~"absence|all_calls"}
-          > on (job) group_left () 2 * grapevine:scrape_interval_seconds + 25)
-          or (grapevine:outage and grapevine:failing_since)
+          or time() - grapevine:failing_since{cause!="absence"}
+          > on (job) group_left () grapevine:scrape_interval_seconds + 35
+          and on (job, pattern) grapevine:new_failures)
+          or (grapevine:outage and last_over_time(grapevine:failing[70s]) == 1)
       - alert: GrapevineActionAbsent
         expr: count by (job, pattern) (grapevine:outage{cause="absence"})
         labels: {severity: warning}
@@ -262,11 +270,13 @@ groups:
           summary: "Calls for {{ $labels.pattern }} keep moving to a fallback"
           description: "Its providers refuse them or can't be reached. `grapevine route` lists them. Check their logs, and drain or stop a broken one."
       - alert: GrapevineCallsFail
-        # Once it fires, a single good scrape doesn't end it.
+        # It begins with a new failure, if the share was as high two minutes before.
         expr: >
           rate(grapevine_service_call_errors_total[150s]) / rate(grapevine_service_calls_total[150s]) > 0.05
-          and on (job, instance)
-          (grapevine:outage{cause="all_calls"} or ALERTS{alertname="GrapevineCallsFail"})
+          and on (job, instance) (ALERTS{alertname="GrapevineCallsFail"}
+          or grapevine_service_call_errors_total > grapevine_service_call_errors_total offset 15s
+          and rate(grapevine_service_call_errors_total[150s] offset 2m)
+          / rate(grapevine_service_calls_total[150s] offset 2m) > 0.05)
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of calls from {{ $labels.instance }} are failing"

@@ -91,6 +91,21 @@ def unmatched_calls(second, is_out):
     return [{("calls_total", None): 1, ("call_errors_total", None): int(is_out)}]
 
 
+def bursts_of_unmatched_calls(second, is_out):
+    """Half of the calls fail, but most scrapes see none of them."""
+    burst = 45 * (is_out and second % 45 == 0)
+    return [{("calls_total", None): 1 + burst, ("call_errors_total", None): burst}]
+
+
+def failing_job(second):
+    return [beside_other_calls(made(PDF, fails=True, count=20) if second % 90 == 0 else {})]
+
+
+def two_unlucky_calls(second):
+    is_called = second in (0, 300, 360)
+    return [beside_other_calls(made(PDF, fails=second > 0) if is_called else {})]
+
+
 OUTAGES = {
     failing_action: "GrapevineActionFails",
     failing_rare_action: "GrapevineActionFails",
@@ -101,6 +116,7 @@ OUTAGES = {
     absent_action: "GrapevineActionAbsent",
     absent_action_with_default: "GrapevineActionAbsent",
     unmatched_calls: "GrapevineCallsFail",
+    bursts_of_unmatched_calls: "GrapevineCallsFail",
 }
 
 
@@ -164,6 +180,13 @@ def fired(alerts, since, until):
     }
 
 
+def none_begins_after(time):
+    def until(end):
+        return f"group by (alertname) (count_over_time(ALERTS[{end}s] @ {end}))"
+
+    return {"expr": f"{until(END)} unless {until(time)}", "eval_time": f"{END}s", "exp_samples": []}
+
+
 def test(name, activity, interval, expectations):
     return {
         "name": f"{name}, scraped every {interval} s",
@@ -185,6 +208,11 @@ def tests(interval):
     nothing = [fired([], 0, END)]
     yield test("rollout", rollout, interval, nothing)
     yield test("canary_drains_and_stops", canary_drains_and_stops, interval, nothing)
+    yield test("two_unlucky_calls", two_unlucky_calls, interval, nothing)
+    yield test("failing_job", failing_job, interval, [fired(["GrapevineActionFails"], 0, 300)])
+    for length in 55, 80, 123:
+        in_time = none_begins_after(STARTS[0] + length + interval + 15)
+        yield outage(failing_canary, STARTS[0], length, interval, [in_time])
     for scenario, alert in OUTAGES.items():
         for start in STARTS:
             yield outage(scenario, start, 20, interval, nothing)
