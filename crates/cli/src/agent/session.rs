@@ -424,8 +424,16 @@ impl Session {
     fn call(&self, id: &RawValue, mut act: Act, bytes: usize) -> Result<Outcome, ReplyError> {
         let quotas = &self.agent.quotas;
         let quota = if act.is_nested() { &quotas.nested_calls } else { &quotas.calls };
-        let share = quota.take(self.client, 1)?;
-        let memory = quotas.held_bytes.take_if_large(self.client, bytes)?;
+        let shares = quota
+            .take(self.client, 1)
+            .and_then(|share| Ok((share, quotas.held_bytes.take_if_large(self.client, bytes)?)));
+        let (share, memory) = match shares {
+            Ok(shares) => shares,
+            Err(refusal) => {
+                act.count_as_refused(&self.agent);
+                return Err(refusal);
+            }
+        };
         act.is_resumed = self.is_resumed;
         act.set_default_worker(self.offers.worker());
         if self.will_resume {

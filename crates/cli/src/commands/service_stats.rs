@@ -38,20 +38,25 @@ pub fn by_pattern<'a>(patterns: impl Iterator<Item = &'a Value>) -> Vec<String> 
     let numbers = ["CALLED", "FAILED", "MEAN", "RECEIVED", "FAILED", "MEAN", "RUNNING"];
     let mut rows = vec![heading(&["CALLS AT THIS AGENT"], &numbers)];
     for stats in patterns {
-        let running = stats["requests_in_progress"].as_u64().unwrap_or_default();
-        if stats["calls"] == 0 && stats["requests"] == 0 && running == 0 {
+        let running = stats["requests_in_progress"].as_u64();
+        if stats["calls"] == 0 && stats["requests"] == 0 && running.unwrap_or(0) == 0 {
             continue;
         }
-        let pattern = stats["pattern"].as_str().filter(|text| !text.is_empty()).unwrap_or("{}");
-        let mut row = vec![Cell::left(printable(pattern))];
+        let mut row =
+            vec![Cell::left(shown_pattern(stats["pattern"].as_str().unwrap_or_default()))];
         row.extend(["call", "request"].into_iter().flat_map(|side| totals(stats, side)));
-        row.push(Cell::right(running.to_string()));
+        row.push(Cell::right(running.map_or("-".to_owned(), |it| it.to_string())));
         rows.push(row);
     }
     if rows.len() == 1 {
         return Vec::new();
     }
     [vec![String::new()], aligned(&rows)].concat()
+}
+
+/// The catch-all's text is empty.
+pub fn shown_pattern(pattern: &str) -> String {
+    printable(if pattern.is_empty() { "{}" } else { pattern })
 }
 
 fn totals(stats: &Value, side: &str) -> [Cell; 3] {

@@ -10,6 +10,7 @@ use super::write::{self, ROUTE_TIMEOUT};
 use super::{aligned, heading, json_of, nothing, print, service_stats};
 use crate::args::{ActArgs, CallArgs, ClientArgs};
 use crate::client::{Client, Field, refused, unsent_reply};
+use crate::commands::service_stats::shown_pattern;
 use crate::failure::Failure;
 use crate::json_text::{self, Object};
 use crate::plain::{printable, printable_json};
@@ -45,7 +46,7 @@ fn table(reply: &Object) -> Vec<String> {
             |field: &str| service[field].as_array().into_iter().flatten().filter_map(Value::as_str);
         let fallbacks = BTreeSet::from_iter(patterns("fallbacks"));
         for pattern in patterns("patterns") {
-            let mut row = [&peer, &addr, &printable(pattern)].map(Cell::left).to_vec();
+            let mut row = [&peer, &addr, &shown_pattern(pattern)].map(Cell::left).to_vec();
             if fallbacks.contains(pattern) {
                 row.push(Cell::left("(fallback)"));
             }
@@ -66,7 +67,7 @@ fn table(reply: &Object) -> Vec<String> {
         // The service doesn't count a recorded pattern as absent while a fallback takes its calls.
         let is_covered = stats.is_some_and(|stats| stats["absent"] == false);
         let state = if is_covered { "(goes to a fallback)" } else { "(absent)" };
-        let mut row = ["-", state, &printable(&pattern)].map(Cell::left).to_vec();
+        let mut row = ["-", state, &shown_pattern(&pattern)].map(Cell::left).to_vec();
         if let Some(name) = stats.and_then(|stats| stats["last_provider"].as_str()) {
             row.push(Cell::left(format!("(last offered by {})", printable(name))));
         }
@@ -74,7 +75,7 @@ fn table(reply: &Object) -> Vec<String> {
         listed.insert(pattern);
     }
     for pattern in reply.items("retired").filter_map(json_text::string) {
-        rows.push(["-", "(retired)", &printable(&pattern)].map(Cell::left).to_vec());
+        rows.push(["-", "(retired)", &shown_pattern(&pattern)].map(Cell::left).to_vec());
     }
     let calls = listed.iter().filter_map(|pattern| measured.get(&**pattern).copied());
     [aligned(&rows), service_stats::by_pattern(calls)].concat()

@@ -280,4 +280,9 @@ fn resumed_calls_wait_for_their_action_to_be_offered_again() {
     let call = worker.event(json!({"event": "call"}));
     worker.done(json!({"do": "reply", "call": call["call"], "result": [1]}));
     assert_eq!(caller.reply(), json!({"id": "waits", "ok": true, "result": [1]}));
+    // Each call counts once, however often it was tried, and so does one that was never made.
+    caller.refused("action_timeout", json!({"do": "act", "message": "a:1", "deadline_ms": 1}));
+    let stats = &caller.done(json!({"do": "stats"}))["stats"]["service"];
+    assert_eq!([&stats["calls"], &stats["call_errors"], &stats["unmatched_calls"]], [3, 2, 1]);
+    assert_eq!([&stats["patterns"][0]["calls"], &stats["patterns"][0]["call_errors"]], [2, 1]);
 }

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use crate::call::decode;
 use crate::call::driver::Driver;
-use crate::call::tally::Tally;
+use crate::call::tally::{Attempts, Tally};
 use crate::client::connection::Reply;
 use crate::error::ActError;
 use crate::lock::Oneshot;
@@ -20,6 +20,7 @@ use crate::sync;
 pub struct Begun {
     pub(super) runtime: Arc<Runtime>,
     pub(super) begun: Instant,
+    pub(super) attempts: Option<Arc<Attempts>>,
     pub(super) driver: Result<Driver, ActError>,
 }
 
@@ -46,14 +47,14 @@ impl Begun {
         self,
         read: impl FnOnce(String) -> Result<R, ActError>,
     ) -> Result<R, ActError> {
-        let Begun { runtime, begun, driver } = self;
+        let Begun { runtime, begun, attempts, driver } = self;
         let has_fallback = driver.as_ref().is_ok_and(|it| it.request.has_fallback);
         let (outcome, tally) =
             driver.map_or_else(|error| (Err(error), Tally::default()), Driver::run);
         let result = outcome.and_then(read);
         let goes_on_at_caller = has_fallback && matches!(result, Err(ActError::NotFound { .. }));
         if !goes_on_at_caller {
-            tally.count(&runtime, begun, result.as_ref().err());
+            tally.end(&runtime, begun, attempts, result.as_ref().err());
         }
         result
     }

@@ -1,9 +1,11 @@
 //! Counts a call at its caller: once in the totals, and once for its pattern.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
 
 use crate::error::{ActError, Reason};
+use crate::lock::Mutex;
 use crate::meters::Meter;
 use crate::pattern::Pattern;
 use crate::runtime::Runtime;
@@ -16,6 +18,15 @@ pub(super) struct Tally {
     routed: Option<Routed>,
     /// Whether the call's pattern has turned out to be absent.
     is_absent: bool,
+}
+
+/// Makes several attempts count as one call, which ends like the last of them when this is dropped.
+/// Not public API.
+#[doc(hidden)]
+pub struct Attempts {
+    runtime: Arc<Runtime>,
+    begun: Instant,
+    last: Mutex<Option<(Tally, Option<ActError>)>>,
 }
 
 /// A call in progress for a pattern.
@@ -41,21 +52,30 @@ impl Tally {
         self.routed.is_some()
     }
 
-    /// Makes the call count for the absent pattern that an error names, if any.
+    /// Makes the call count for the pattern that an error says it has missed, if any.
     pub(super) fn note_miss(&mut self, runtime: &Runtime, error: &ActError) {
-        let ActError::NotFound { miss: Some(miss), .. } = error else { return };
-        match miss.reason {
-            Reason::Absent { .. } => {
-                self.route(runtime, &miss.pattern);
-                self.is_absent = true;
-            }
-            // That says nothing about the pattern's providers.
-            Reason::NotAtMember => self.routed = None,
+        if let ActError::NotFound { miss: Some(miss), .. } = error {
+            self.route(runtime, &miss.pattern);
+            self.is_absent = matches!(miss.reason, Reason::Absent { .. });
+        }
+    }
+
+    /// Counts the call, unless it is one of several `attempts`.
+    pub(super) fn end(
+        self,
+        runtime: &Runtime,
+        begun: Instant,
+        attempts: Option<Arc<Attempts>>,
+        error: Option<&ActError>,
+    ) {
+        match attempts {
+            Some(attempts) => *attempts.last.lock() = Some((self, error.cloned())),
+            None => self.count(runtime, begun, error),
         }
     }
 
     /// Counts the call, with the error that its caller gets.
-    pub(super) fn count(mut self, runtime: &Runtime, begun: Instant, error: Option<&ActError>) {
+    fn count(mut self, runtime: &Runtime, begun: Instant, error: Option<&ActError>) {
         let time = sync::now() - begun;
         let counters = &runtime.counters;
         counters.call_time.add(time);
@@ -79,6 +99,26 @@ impl Tally {
         }
         if self.is_absent {
             ended.absent_calls += 1;
+        }
+    }
+}
+
+impl Attempts {
+    pub(crate) fn new(runtime: Arc<Runtime>) -> Attempts {
+        Attempts { runtime, begun: sync::now(), last: Mutex::default() }
+    }
+}
+
+impl fmt::Debug for Attempts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Attempts").finish_non_exhaustive()
+    }
+}
+
+impl Drop for Attempts {
+    fn drop(&mut self) {
+        if let Some((tally, error)) = self.last.lock().take() {
+            tally.count(&self.runtime, self.begun, error.as_ref());
         }
     }
 }

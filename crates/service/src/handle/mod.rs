@@ -12,7 +12,7 @@ use grapevine_cluster::support::Listener;
 use grapevine_cluster::{Error, Name, Node, Subscription};
 use serde::de::DeserializeOwned;
 
-use crate::call::{self, Call, CallOptions};
+use crate::call::{self, Attempts, Call, CallOptions};
 use crate::client::events::{Interest, ServiceEvent, ServiceInfo};
 use crate::config::{LONGEST, ServiceConfig};
 use crate::context::Context;
@@ -291,6 +291,12 @@ impl Service {
     #[doc(hidden)]
     pub fn subscribe_to(&self, interest: Interest) -> Subscription<ServiceEvent> {
         self.inner.runtime.directory.subscribe(interest)
+    }
+
+    /// Begins a call that may take several [attempts](CallOptions::attempts). Not public API.
+    #[doc(hidden)]
+    pub fn attempts(&self) -> Arc<Attempts> {
+        Arc::new(Attempts::new(self.inner.runtime.clone()))
     }
 
     /// Returns a snapshot of this service's statistics.

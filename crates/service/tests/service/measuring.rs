@@ -164,7 +164,8 @@ fn pattern_that_only_the_called_member_lacks_is_not_counted_as_absent() {
         let error = caller.call(DRY).to(general.node().addr()).send::<Value>().unwrap_err();
         assert_eq!(error.details(), Some(&json!({ "absent": DRY })));
         assert!(error.is_not_run() && !error.to_string().contains("retire"), "{error}");
-        assert!(stats_of(caller, DRY).is_none());
+        let stats = stats_of(caller, DRY).unwrap();
+        assert_eq!((stats.absent, stats.absent_calls, stats.call_errors), (false, 0, 1));
     }
 }
 

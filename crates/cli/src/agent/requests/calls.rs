@@ -85,6 +85,11 @@ impl Act {
         agent.service.admit(&mut self.options, self.context.as_ref());
     }
 
+    /// Counts a call that the agent doesn't make.
+    pub fn count_as_refused(self, agent: &Agent) {
+        agent.service.call(self.message).options(self.options).count_as_refused();
+    }
+
     /// Makes the call, and waits for its outcome.
     pub fn call(mut self, agent: &Agent) -> Result<Reply, ReplyError> {
         // A relative timeout would start now, even if the request sat waiting for a paused agent,
@@ -93,6 +98,7 @@ impl Act {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             let time_left = deadline.saturating_sub(now);
             if time_left.is_zero() {
+                self.count_as_refused(agent);
                 let text = "the call's deadline passed before the agent read the request";
                 return Err(ReplyError {
                     not_run: true,
@@ -117,7 +123,7 @@ impl Act {
 
     /// After a restart, waits for the action. The wait counts toward the timeout.
     fn send_when_ready(
-        self,
+        mut self,
         agent: &Agent,
         context: Option<&Context>,
     ) -> Result<Reply, ReplyError> {
@@ -125,6 +131,7 @@ impl Act {
         if !is_settling {
             return self.send(agent, context);
         }
+        self.options.attempts = Some(agent.service.attempts());
         let timeout = self.timeout(agent, context);
         let start = Instant::now();
         let time_left = || timeout.saturating_sub(start.elapsed());

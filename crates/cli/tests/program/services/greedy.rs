@@ -31,6 +31,7 @@ fn calls_per_connection_are_limited() {
     );
     // Other connections can make calls, and so can the handlers of this one.
     let mut other = agent.connect();
+    assert_eq!(other.done(json!({"do": "stats"}))["stats"]["service"]["call_errors"], 1);
     send(&mut other, 1, act("a:1"));
     let (number, _) = next_call(&mut talk);
     send(&mut talk, "nested", json!({"do": "act", "message": "a:1", "for_call": number}));
