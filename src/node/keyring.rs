@@ -146,7 +146,7 @@ impl SecretKey {
     /// # Errors
     /// Returns [`Error::Keyring`] if the operating system's random number generator fails.
     pub fn generate() -> Result<SecretKey, Error> {
-        SecretKey::from_fill(sync::random).map_err(|error| Error::Keyring {
+        SecretKey::from_fill(|bytes| sync::random(bytes)).map_err(|error| Error::Keyring {
             problem: format!("cannot generate random bytes: {error}"),
         })
     }

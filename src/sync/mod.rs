@@ -71,7 +71,7 @@ mod system {
 
     /// Fills `bytes` from the operating system's secure random number generator.
     #[cfg(feature = "encryption")]
-    pub(crate) fn random<const N: usize>(bytes: &mut [u8; N]) -> std::io::Result<()> {
+    pub(crate) fn random(bytes: &mut [u8]) -> std::io::Result<()> {
         getrandom::fill(bytes).map_err(std::io::Error::from)
     }
 

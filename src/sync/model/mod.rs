@@ -28,7 +28,7 @@ pub(crate) fn unpredictable() -> u64 {
 }
 
 #[cfg(feature = "encryption")]
-pub(crate) fn random<const N: usize>(bytes: &mut [u8; N]) -> std::io::Result<()> {
+pub(crate) fn random(bytes: &mut [u8]) -> std::io::Result<()> {
     bytes.fill(7);
     Ok(())
 }

@@ -80,6 +80,10 @@ impl Answer {
         }
     }
 
+    pub(super) fn has_more_pieces(&self) -> bool {
+        matches!(self.rest, Rest::Pieces { .. }) && self.datagrams.left > 0
+    }
+
     /// Sends the next datagram.
     pub(super) fn send(&mut self, cx: &mut Context, snapshots: &Snapshots) {
         match &mut self.rest {
@@ -101,6 +105,12 @@ impl Rest {
             ranges.push(0..size);
         }
         Rest::Pieces { entry, ranges: ranges.into() }
+    }
+
+    /// Whether the receiver lacks pieces, although later ones have arrived.
+    pub(super) fn fills_gap(&self) -> bool {
+        let Rest::Pieces { entry, ranges } = self else { return false };
+        ranges.front().is_some_and(|range| range.end < entry.content.size())
     }
 }
 

@@ -4,6 +4,7 @@ mod budget;
 mod cache_limits;
 mod pages;
 mod reservations;
+mod runs;
 mod snapshots;
 mod answer;
 
@@ -29,6 +30,7 @@ use budget::Budget;
 use cache_limits::{CACHE_TTL, MAX_CACHED};
 use pages::Pages;
 use reservations::{Claim, Reservations, Subject};
+use runs::Runs;
 use snapshots::{Receiver, Snapshots};
 
 /// The maximum number of requests waiting for the send budget. One turn may hold half of them.
@@ -151,6 +153,7 @@ pub(crate) struct Server {
     answers: VecDeque<(Request, Answer)>,
     overloaded_until: Instant,
     reservations: Reservations,
+    runs: Runs,
 }
 
 impl Server {
@@ -259,7 +262,11 @@ impl Server {
             && let Some((request, mut answer)) = self.answers.remove(index)
         {
             let before = cx.stats.bytes_sent;
+            let position = cx.out.datagram_count();
             answer.send(cx, &self.snapshots);
+            if answer.has_more_pieces() && self.runs.allow_piece(cx.now) {
+                cx.out.allow_run_at(position);
+            }
             let bytes = cx.stats.bytes_sent - before;
             // A member on a lazy link pulls every write. Such a trickle leaves the link free, but
             // would keep the other members from all shared keys for as long as the writes go on.
@@ -377,8 +384,11 @@ impl Server {
                 None => return send_no_value(cx, &request, ValueId::default(), End::Complete),
             },
         };
-        let answer = Answer::new(cx, path, id, limit, rest);
         let earlier = self.answers.iter().position(|(other, _)| request.repeats(other));
+        if rest.fills_gap() || earlier.is_some() {
+            self.runs.on_loss(cx.now);
+        }
+        let answer = Answer::new(cx, path, id, limit, rest);
         match earlier {
             _ if answer.next_deadline().is_none() => {}
             Some(index) => self.answers[index] = (request, answer),
