@@ -1,7 +1,7 @@
 //! Plumbing that this crate shares with `grapevine-service` and `grapevine-embed`.
 //!
 //! **This is not public API.** Any release may change it, which is why those crates depend on an
-//! exact version of this one. Nothing here gives access to the state of a [`Node`](crate::Node).
+//! exact version of this one.
 
 use std::io;
 use std::net::Shutdown;
@@ -57,6 +57,8 @@ pub use crate::process::streams::reserve_standard_streams;
 #[cfg(unix)]
 pub use crate::process::take_inherited_sockets;
 pub use crate::process::{SpawnHook, Unshared, has_lost_threads, set_spawn_hook, spawn};
+// Pools shrink when their load falls.
+pub use crate::idle_threads::IdleThreads;
 // Lookups take turns with forks.
 pub use crate::hostnames::look_up_host;
 #[cfg(unix)]

@@ -5,14 +5,16 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use grapevine_cluster::support::IdleThreads;
+
 use crate::config::ServiceConfig;
-use crate::lock::{Condvar, Mutex, MutexGuard};
+use crate::lock::{Mutex, MutexGuard};
 use crate::sync;
 use crate::threads;
 use crate::work::Need;
 
 /// An idle thread exits after this long.
-const IDLE_TIME: Duration = Duration::from_secs(10);
+const IDLE_TIME: Duration = Duration::from_secs(5);
 /// How many extra threads per worker can be blocked waiting for a call's result.
 const MAX_WAITING: usize = 64;
 
@@ -82,7 +84,6 @@ pub(crate) struct Pool {
     /// The maximum size of their messages.
     queue_bytes: usize,
     state: Mutex<State>,
-    wake: Condvar,
 }
 
 #[derive(Default)]
@@ -90,7 +91,9 @@ struct State {
     waiting: VecDeque<Task>,
     waiting_bytes: usize,
     threads: usize,
+    /// The threads that wait for a task, including any that has been woken but isn't running yet.
     idle: usize,
+    sleeping: IdleThreads,
     /// The number of threads whose handler is waiting for a call's result.
     blocked: usize,
     /// Whether a thread has been woken or started but isn't running yet. That thread wakes the next
@@ -124,7 +127,7 @@ impl State {
 impl Pool {
     pub(crate) fn new(workers: usize, queue: usize, queue_bytes: usize) -> Arc<Pool> {
         let state = Mutex::default();
-        Arc::new(Pool { workers, queue, queue_bytes, state, wake: Condvar::new() })
+        Arc::new(Pool { workers, queue, queue_bytes, state })
     }
 
     /// Runs a task on the next free thread.
@@ -204,8 +207,11 @@ impl Pool {
         }
         state.is_waking = true;
         if state.idle > 0 {
+            let bell = state.sleeping.take_latest();
             drop(state);
-            self.wake.notify_one();
+            if let Some(bell) = bell {
+                bell.notify_one();
+            }
             return;
         }
         state.threads += 1;
@@ -230,6 +236,7 @@ impl Pool {
     }
 
     fn work(self: &Arc<Self>) {
+        let bell = Arc::default();
         let mut state = self.state.lock();
         state.is_waking = false;
         loop {
@@ -252,11 +259,11 @@ impl Pool {
                 break;
             }
             state.idle += 1;
-            let waited = self.wake.wait_for(state, IDLE_TIME);
-            state = waited.guard;
+            let was_woken;
+            (state, was_woken) = IdleThreads::wait(state, |it| &mut it.sleeping, &bell, IDLE_TIME);
             state.idle -= 1;
             state.is_waking = false;
-            if waited.timed_out && state.waiting.is_empty() {
+            if !was_woken && state.waiting.is_empty() {
                 break;
             }
         }
@@ -290,8 +297,8 @@ impl Pool {
         let mut state = self.state.lock();
         state.closed = true;
         let refused = state.take_all();
+        state.sleeping.wake_all();
         drop(state);
-        self.wake.notify_all();
         for task in refused {
             task.run(Admission::Refused);
         }
@@ -367,6 +374,25 @@ mod tests {
                 assert!(sync::now() < deadline);
                 sync::thread::yield_now();
             }
+        }
+    }
+
+    #[test]
+    fn spare_threads_end_although_tasks_keep_coming() {
+        let pool = Pool::new(20, 20, 1);
+        let barrier = Arc::new(std::sync::Barrier::new(21));
+        for _ in 0..20 {
+            let barrier = barrier.clone();
+            run_on(&pool, move |_| _ = barrier.wait());
+        }
+        barrier.wait();
+        let deadline = sync::now() + LONG;
+        while pool.state.lock().threads > 3 {
+            assert!(sync::now() < deadline);
+            let (done, is_done) = bounded(1);
+            run_on(&pool, move |_| done.send(()).unwrap());
+            is_done.recv().unwrap();
+            sync::thread::sleep(Duration::from_millis(2));
         }
     }
 

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use grapevine_cluster::support;
+use grapevine_cluster::support::{self, IdleThreads};
 
 use super::task::STACK_BYTES;
 
@@ -17,19 +17,13 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// Runs each job at once, on an idle thread or else on a new one.
 #[derive(Clone, Default)]
-pub struct Crew(Arc<Shared>);
-
-#[derive(Default)]
-struct Shared {
-    state: Mutex<State>,
-    changed: Condvar,
-}
+pub struct Crew(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// There are never more of these than idle threads.
+    /// A thread has been woken for each of these.
     jobs: VecDeque<Job>,
-    idle: usize,
+    idle: IdleThreads,
     is_dismissed: bool,
 }
 
@@ -39,18 +33,19 @@ impl Crew {
     /// # Errors
     /// Fails if the job needs a new thread, and the system is out of threads.
     pub fn run(&self, job: impl FnOnce() + Send + 'static) -> io::Result<()> {
-        let mut state = self.0.lock();
-        if state.jobs.len() < state.idle {
+        let mut state = self.lock();
+        if let Some(bell) = state.idle.take_latest() {
             state.jobs.push_back(Box::new(job));
             drop(state);
-            self.0.changed.notify_one();
+            bell.notify_one();
             return Ok(());
         }
         drop(state);
-        let shared = self.0.clone();
+        let crew = self.clone();
         let work = move || {
             job();
-            while let Some(job) = shared.next_job() {
+            let bell = Arc::default();
+            while let Some(job) = crew.next_job(&bell) {
                 job();
             }
         };
@@ -59,28 +54,32 @@ impl Crew {
 
     /// Ends the idle threads. Later jobs still run, but their threads don't stay.
     pub fn dismiss(&self) {
-        self.0.lock().is_dismissed = true;
-        self.0.changed.notify_all();
-    }
-}
-
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn next_job(&self) -> Option<Job> {
         let mut state = self.lock();
-        state.idle += 1;
-        let is_waiting = |state: &mut State| state.jobs.is_empty() && !state.is_dismissed;
-        let waited = self.changed.wait_timeout_while(state, IDLE_TIME, is_waiting);
-        state = waited.unwrap_or_else(PoisonError::into_inner).0;
-        if state.idle == 1 {
-            state =
-                self.changed.wait_while(state, is_waiting).unwrap_or_else(PoisonError::into_inner);
+        state.is_dismissed = true;
+        state.idle.wake_all();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn next_job(&self, bell: &Arc<Condvar>) -> Option<Job> {
+        let mut state = self.lock();
+        let mut timeout = IDLE_TIME;
+        loop {
+            if let Some(job) = state.jobs.pop_front() {
+                return Some(job);
+            }
+            if state.is_dismissed {
+                return None;
+            }
+            let was_woken;
+            (state, was_woken) = IdleThreads::wait(state, |it| &mut it.idle, bell, timeout);
+            if !was_woken && !state.idle.is_empty() {
+                return None;
+            }
+            timeout = if was_woken { IDLE_TIME } else { Duration::MAX };
         }
-        state.idle -= 1;
-        state.jobs.pop_front()
     }
 }
 
@@ -89,11 +88,18 @@ mod tests {
     use std::collections::HashSet;
     use std::sync::Barrier;
     use std::thread;
+    use std::time::Instant;
 
     use super::*;
 
-    fn wait_until_idle(crew: &Crew, threads: usize) {
-        while crew.0.lock().idle != threads {
+    fn threads(crew: &Crew) -> usize {
+        Arc::strong_count(&crew.0) - 1
+    }
+
+    fn wait_until(condition: impl Fn() -> bool) {
+        let begun = Instant::now();
+        while !condition() {
+            assert!(begun.elapsed() < Duration::from_secs(60));
             thread::sleep(Duration::from_millis(1));
         }
     }
@@ -106,11 +112,27 @@ mod tests {
             let (sender, receiver) = crossbeam_channel::bounded(1);
             crew.run(move || sender.send(thread::current().id()).unwrap()).unwrap();
             threads.insert(receiver.recv().unwrap());
-            wait_until_idle(&crew, 1);
+            wait_until(|| !crew.lock().idle.is_empty());
         }
         assert_eq!(threads.len(), 1);
         crew.dismiss();
-        wait_until_idle(&crew, 0);
+        wait_until(|| self::threads(&crew) == 0);
+    }
+
+    #[test]
+    fn spare_threads_end_although_jobs_keep_coming() {
+        let crew = Crew::default();
+        let barrier = Arc::new(Barrier::new(51));
+        for _ in 0..50 {
+            let barrier = barrier.clone();
+            crew.run(move || _ = barrier.wait()).unwrap();
+        }
+        barrier.wait();
+        wait_until(|| {
+            crew.run(|| {}).unwrap();
+            threads(&crew) <= 3
+        });
+        crew.dismiss();
     }
 
     #[test]
