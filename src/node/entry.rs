@@ -87,9 +87,9 @@ pub(super) struct MemberSnapshot<'a> {
     pub(super) peer: PeerAddr,
     pub(super) name: Name,
     pub(super) generation: u64,
-    map: MapSnapshot<'a>,
+    pub(super) map: MapSnapshot<'a>,
     prefix: &'a str,
-    now: Instant,
+    pub(super) now: Instant,
 }
 
 impl<'a> MemberSnapshot<'a> {

@@ -25,7 +25,9 @@ mod settings;
 mod subscribing;
 #[cfg(all(test, not(shuttle)))]
 mod tests;
+pub(crate) mod reported;
 pub(crate) mod watch;
+mod live_view;
 mod writing;
 
 pub use builder::Builder;

@@ -3,23 +3,21 @@
 //! An event only says which entries to look at again. The changes are the difference between those
 //! entries now and as they were last reported, so a missed event loses nothing.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 use serde::Serialize;
 
 use crate::event::{Event, EventFilter};
-use crate::member::{Name, PeerAddr};
 use crate::node::Node;
-use crate::node::backend::Backend;
-use crate::node::entry::{Entry, MemberSnapshot};
+use crate::node::entry::Entry;
+use crate::node::live_view::LiveView;
 use crate::runtime::pollable::Pollable;
 use crate::runtime::subscription::Subscription;
 use crate::sync::{self, Mutex, Receiver};
-use crate::value::Key;
 
 /// A change reported by a [`Watch`].
 ///
@@ -43,6 +41,15 @@ impl<T> Change<T> {
     pub fn entry(&self) -> &T {
         let (Change::Added(entry) | Change::Updated(entry) | Change::Removed(entry)) = self;
         entry
+    }
+
+    /// Converts the entry, unless `convert` returns `None`.
+    pub(crate) fn filter_map<U>(self, convert: impl FnOnce(T) -> Option<U>) -> Option<Change<U>> {
+        match self {
+            Change::Added(entry) => convert(entry).map(Change::Added),
+            Change::Updated(entry) => convert(entry).map(Change::Updated),
+            Change::Removed(entry) => convert(entry).map(Change::Removed),
+        }
     }
 }
 
@@ -75,6 +82,9 @@ pub(crate) trait View<T>: Send {
     fn next_change(&mut self) -> Option<Change<T>>;
 
     fn has_changes(&self) -> bool;
+
+    /// See [`Watch::outdated_bytes`].
+    fn outdated_bytes(&self) -> usize;
 }
 
 impl Node {
@@ -113,7 +123,7 @@ impl Node {
     pub fn watch(&self, prefix: &str) -> Watch {
         let events = self.subscribe(EventFilter::for_watch(prefix));
         let node = Arc::downgrade(&self.inner.backend);
-        Watch::new(events, LiveView { node, prefix: prefix.to_owned(), table: Table::default() })
+        Watch::new(events, LiveView::new(node, prefix))
     }
 }
 
@@ -275,6 +285,13 @@ impl<T> Watch<T> {
         self.view.lock().refresh_all();
     }
 
+    /// Estimates the memory of the entries that the node has replaced, but that this watch keeps
+    /// until its changes are read. Not public API.
+    #[doc(hidden)]
+    pub fn outdated_bytes(&self) -> usize {
+        self.view.lock().outdated_bytes()
+    }
+
     /// Refreshes the entries affected by an event.
     fn update(&self, event: &Event) {
         let mut view = self.view.lock();
@@ -293,183 +310,19 @@ impl<T> fmt::Debug for Watch<T> {
     }
 }
 
-/// Takes the next change, and frees the queue after the last one, because it may have been long.
-pub(crate) fn pop_change<T>(changes: &mut VecDeque<T>) -> Option<T> {
-    let change = changes.pop_front();
-    if changes.is_empty() {
-        *changes = VecDeque::new();
-    }
-    change
-}
-
-/// The entries of the live members with one key prefix.
-struct LiveView {
-    node: Weak<Backend>,
-    prefix: String,
-    table: Table,
-}
-
-impl View<Entry> for LiveView {
-    fn refresh_all(&mut self) {
-        let Some(backend) = self.node.upgrade() else { return };
-        let reported = self.table.reported.keys().cloned().collect();
-        self.table.compare(reported, Entry::find(&backend, &self.prefix));
-    }
-
-    fn refresh(&mut self, event: &Event) {
-        let (Some(peer), Some(backend)) = (event.peer(), self.node.upgrade()) else {
-            return;
-        };
-        if let Some(key) = event.key() {
-            let found = backend.read(|core, now| {
-                if !core.members().is_listed_alive(peer) {
-                    return None;
-                }
-                Entry::read(core, now, peer, key)
-            });
-            self.table.compare(vec![(peer, key.into())], found.into_iter().collect());
-        } else {
-            let snapshot = backend
-                .read_in_turn(|core, now| MemberSnapshot::if_alive(core, now, peer, &self.prefix));
-            let found = snapshot.iter().flat_map(MemberSnapshot::entries).collect();
-            self.table.compare(self.table.reported_of(peer), found);
-        }
-    }
-
-    fn next_change(&mut self) -> Option<Change> {
-        pop_change(&mut self.table.changes)
-    }
-
-    fn has_changes(&self) -> bool {
-        !self.table.changes.is_empty()
+/// Drops the first item of a queue, and frees the queue after the last one, because it may have been
+/// long.
+pub(crate) fn drop_first<T>(queue: &mut VecDeque<T>) {
+    queue.pop_front();
+    if queue.is_empty() {
+        *queue = VecDeque::new();
     }
 }
 
-/// The entries as they were last reported, and the changes that the last comparison has found.
-#[derive(Default)]
-struct Table {
-    reported: BTreeMap<(PeerAddr, Key), Entry>,
-    /// The address under which each name's entries were reported.
-    holders: BTreeMap<Name, PeerAddr>,
-    changes: VecDeque<Change>,
-}
-
-impl Table {
-    /// The keys that have been reported for one member.
-    fn reported_of(&self, peer: PeerAddr) -> Vec<(PeerAddr, Key)> {
-        let from = self.reported.range((peer, Key::from(""))..);
-        from.map(|(id, _)| id.clone()).take_while(|(other, _)| *other == peer).collect()
-    }
-
-    /// Turns the difference between the entries under `reported` and those found now into changes.
-    ///
-    /// Removals come first, so that an address that moved to another key ends up added.
-    fn compare(&mut self, reported: Vec<(PeerAddr, Key)>, found: Vec<Entry>) {
-        let found: BTreeMap<(PeerAddr, Key), Entry> =
-            found.into_iter().map(|entry| ((entry.peer, entry.key.clone()), entry)).collect();
-        for id in reported.iter().filter(|id| !found.contains_key(id)) {
-            self.remove(id);
-        }
-        for entry in found.values() {
-            self.make_room_for(entry);
-        }
-        for (id, entry) in found {
-            let change = match self.reported.get(&id) {
-                Some(old) if old.value == entry.value => continue,
-                Some(_) => Change::Updated(entry.clone()),
-                None => Change::Added(entry.clone()),
-            };
-            self.holders.insert(entry.name.clone(), entry.peer);
-            self.reported.insert(id, entry);
-            self.changes.push_back(change);
-        }
-    }
-
-    /// Removes the entries of any member that previously had this entry's name or address. The
-    /// corresponding event may still be queued, but a table indexed by name or address has to see
-    /// the old member go first.
-    fn make_room_for(&mut self, entry: &Entry) {
-        let old_holder = self.holders.get(&entry.name).copied().filter(|peer| *peer != entry.peer);
-        let is_renamed = self.first_of(entry.peer).is_some_and(|old| old.name != entry.name);
-        if let Some(old_holder) = old_holder {
-            self.remove_all_of(old_holder);
-        }
-        if is_renamed {
-            self.remove_all_of(entry.peer);
-        }
-    }
-
-    fn remove_all_of(&mut self, peer: PeerAddr) {
-        for id in self.reported_of(peer) {
-            self.remove(&id);
-        }
-    }
-
-    fn first_of(&self, peer: PeerAddr) -> Option<&Entry> {
-        let (_, first) = self.reported.range((peer, Key::from(""))..).next()?;
-        (first.peer == peer).then_some(first)
-    }
-
-    fn remove(&mut self, id: &(PeerAddr, Key)) {
-        let Some(old) = self.reported.remove(id) else { return };
-        if self.first_of(old.peer).is_none() {
-            self.holders.remove(&old.name);
-        }
-        self.changes.push_back(Change::Removed(old));
-    }
-}
-
-#[cfg(test)]
+#[cfg(all(test, unix, not(shuttle)))]
 mod tests {
     use super::*;
-    use crate::value::Value;
 
-    fn entry(peer: u16, key: &str, value: u32) -> Entry {
-        Entry {
-            peer: PeerAddr::from(std::net::SocketAddr::from(([127, 0, 0, 1], peer))),
-            name: format!("web-{peer}").as_str().into(),
-            key: key.into(),
-            value: Value::encode(&value).unwrap(),
-            version: 1,
-            ttl: None,
-            stale: false,
-        }
-    }
-
-    fn ids(entries: &[Entry]) -> Vec<(PeerAddr, Key)> {
-        entries.iter().map(|entry| (entry.peer, entry.key.clone())).collect()
-    }
-
-    /// Returns the changes between two views.
-    fn changes(before: &[Entry], now: &[Entry]) -> Vec<Change> {
-        let mut view = Table::default();
-        view.compare(Vec::new(), before.to_vec());
-        view.changes.clear();
-        view.compare(ids(before), now.to_vec());
-        assert_eq!(view.reported.into_keys().collect::<Vec<_>>(), ids(now));
-        view.changes.into()
-    }
-
-    #[test]
-    fn each_difference_is_one_change() {
-        let a = entry(1, "a", 1);
-        let b = entry(1, "b", 1);
-        let c = entry(2, "a", 1);
-        let new = entry(1, "a", 2);
-        assert_eq!(
-            changes(&[], &[a.clone(), c.clone()]),
-            [Change::Added(a.clone()), Change::Added(c.clone())]
-        );
-        assert_eq!(
-            changes(&[a.clone(), c.clone()], &[new.clone(), c.clone()]),
-            [Change::Updated(new)]
-        );
-        let moved =
-            [Change::Removed(a.clone()), Change::Removed(c.clone()), Change::Added(b.clone())];
-        assert_eq!(changes(&[a, c], &[b]), moved, "removals come first");
-    }
-
-    #[cfg(all(unix, not(shuttle)))]
     #[test]
     fn descriptor_is_readable_for_changes_that_another_thread_has_found() {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -486,25 +339,5 @@ mod tests {
 
         let at_once = Timespec::default();
         assert_eq!(poll(&mut [PollFd::new(&watch, PollFlags::IN)], Some(&at_once)), Ok(1));
-    }
-
-    #[test]
-    fn renewed_ttl_is_no_change() {
-        let old = entry(1, "a", 1);
-        let renewed = Entry { version: 2, ttl: Some(Duration::ZERO), ..old.clone() };
-        assert_eq!(changes(&[old], &[renewed]), []);
-    }
-
-    #[test]
-    fn entries_of_other_members_are_not_compared() {
-        let a = entry(1, "a", 1);
-        let b = entry(2, "b", 1);
-        let c = entry(3, "c", 1);
-        let mut view = Table::default();
-        view.compare(Vec::new(), vec![a, b.clone(), c]);
-        view.changes.clear();
-        assert_eq!(view.reported_of(b.peer), ids(std::slice::from_ref(&b)));
-        view.compare(view.reported_of(b.peer), Vec::new());
-        assert_eq!((view.reported.len(), Vec::from(view.changes)), (2, vec![Change::Removed(b)]));
     }
 }

@@ -7,9 +7,10 @@ use crate::event::{Event, EventFilter};
 use crate::instant::Instant;
 use crate::node::Change;
 use crate::node::backend::Backend;
-use crate::node::watch::{View, pop_change};
+use crate::node::reported::{Changes, Comparison, Found, Item, Reported, Scope};
+use crate::node::watch::{View, drop_first};
 use crate::protocol::layer::{Layer, Maps, News};
-use crate::protocol::state::{Members, SharedRecord, SortedMap, Stored, is_listed_under, is_route};
+use crate::protocol::state::{Members, Row, SortedMap, Stored, is_listed_under, is_route};
 use crate::runtime::subscription::{Subscribers, Subscription};
 use crate::shared::conflicts::report_if_lost;
 use crate::shared::contests::Contests;
@@ -91,102 +92,93 @@ pub(super) enum Updates {
 /// The shared keys as a [`Watch`](crate::node::Watch) has reported them.
 pub(super) struct SharedView {
     node: Weak<Backend>,
-    prefix: String,
-    updates: Updates,
-    reported: SortedMap<Key, Found>,
-    changes: VecDeque<Change<(Key, Found)>>,
+    is_for_routes: bool,
+    reported: Reported<Row>,
+    changes: VecDeque<Changes<Row>>,
 }
 
-/// A record with a value. Unlike an entry, it shares its bytes with the table.
-#[derive(Clone)]
-struct Found {
-    record: SharedRecord,
-    at: Instant,
-    removal: Option<Removal>,
-}
+impl Item for Row {
+    const FOLLOWS_RENEWALS: bool = true;
 
-impl Found {
-    fn new(now: Instant, record: &SharedRecord) -> Option<Found> {
-        record.value(now).map(|_| Found { record: record.clone(), at: now, removal: None })
+    fn is_listed(key: &str, prefix: &str) -> bool {
+        is_listed_under(prefix, key)
     }
 
-    fn differs_from(&self, old: &Found, updates: Updates) -> bool {
-        match updates {
-            Updates::NewValues => self.record.value(self.at) != old.record.value(old.at),
-            Updates::AllWrites => self.record.hash() != old.record.hash(),
-        }
+    fn has_value(&self) -> bool {
+        !self.record.is_tombstone()
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        self.record.deadline()
+    }
+
+    fn is_same(&self, other: &Row) -> bool {
+        self.record.hash() == other.record.hash() && self.deadline() == other.deadline()
+    }
+
+    fn bytes(&self) -> usize {
+        self.record.encoded().len() + size_of::<(Key, Row)>()
     }
 }
 
 impl SharedView {
     pub(super) fn new(node: Weak<Backend>, prefix: &str, updates: Updates) -> SharedView {
-        let prefix = prefix.to_owned();
-        SharedView { node, prefix, updates, reported: SortedMap::new(), changes: VecDeque::new() }
-    }
-
-    /// Queues the change from what was reported for a key to its current value, if they differ.
-    fn compare(&mut self, now: Instant, key: Key, current: Option<&SharedRecord>) {
-        if !is_listed_under(&self.prefix, &key) {
-            return;
-        }
-        let Some(new) = current.and_then(|record| Found::new(now, record)) else {
-            if let Some((key, mut last)) = self.reported.remove(&key) {
-                last.removal = Removal::of(now, &last.record, current);
-                self.changes.push_back(Change::Removed((key, last)));
-            }
-            return;
+        let is_update: fn(&Row, &Row) -> bool = match updates {
+            Updates::NewValues => |old, new| old.record.content() != new.record.content(),
+            Updates::AllWrites => |old, new| old.record.hash() != new.record.hash(),
         };
-        let found = (key.clone(), new.clone());
-        match self.reported.get(&key) {
-            None => self.changes.push_back(Change::Added(found)),
-            Some(old) if new.differs_from(old, self.updates) => {
-                self.changes.push_back(Change::Updated(found));
-            }
-            Some(_) => {}
-        }
-        self.reported.insert(key, new);
+        let reported = Reported::new(Scope { prefix: prefix.into(), is_update });
+        SharedView { node, is_for_routes: is_route(prefix), reported, changes: VecDeque::new() }
     }
 }
 
 impl View<SharedEntry> for SharedView {
     fn refresh_all(&mut self) {
         let Some(backend) = self.node.upgrade() else { return };
-        if !is_route(&self.prefix) && !backend.read(|core, _| core.is_table_readable()) {
+        if !self.is_for_routes && !backend.read(|core, _| core.is_table_readable()) {
             return;
         }
         let (rows, now) = backend.read(|core, now| (core.table().rows().clone(), now));
-        let is_gone = |key: &&Key| rows.get(*key).and_then(|row| row.record.value(now)).is_none();
-        let gone: Vec<Key> = self.reported.keys().filter(is_gone).cloned().collect();
-        for key in gone {
-            let current = rows.get(&key).map(|row| &row.record);
-            self.compare(now, key, current);
-        }
-        let prefix = self.prefix.clone();
-        for (key, row) in rows.iter_from(&*prefix).take_while(|(key, _)| key.starts_with(&prefix)) {
-            self.compare(now, key.clone(), Some(&row.record));
-        }
+        let Comparison { removals, arrivals } = self.reported.refresh_all(&rows, now);
+        self.changes.extend(removals.into_iter().chain(arrivals));
     }
 
     fn refresh(&mut self, event: &Event) {
         let key = event.key().and_then(|key| key.strip_prefix(PREFIX));
         let (Some(key), Some(backend)) = (key, self.node.upgrade()) else { return };
-        let (current, now) = backend.read(|core, now| (core.table().get(key).cloned(), now));
-        self.compare(now, key.into(), current.as_ref());
+        let (row, now) = backend.read(|core, now| (core.table().rows().get(key).cloned(), now));
+        self.changes.extend(self.reported.refresh(&key.into(), row.as_ref(), now));
+        if self.reported.should_share() {
+            self.reported.share_with(&rows_of(&backend));
+        }
     }
 
     fn next_change(&mut self) -> Option<Change<SharedEntry>> {
-        let entry = |(key, found): (Key, Found)| {
-            let entry = SharedEntry::new(found.at, key, &found.record)?;
-            Some(SharedEntry { removal: found.removal, ..entry })
-        };
-        match pop_change(&mut self.changes)? {
-            Change::Added(found) => entry(found).map(Change::Added),
-            Change::Updated(found) => entry(found).map(Change::Updated),
-            Change::Removed(found) => entry(found).map(Change::Removed),
+        let changes = self.changes.front_mut()?;
+        let change = changes.next();
+        if changes.is_empty() {
+            drop_first(&mut self.changes);
         }
+        change?.filter_map(|Found { key, item, at, removal }| {
+            let removal = removal.and_then(|(now, current)| {
+                Removal::of(now, &item.record, current.as_ref().map(|row| &row.record))
+            });
+            Some(SharedEntry { removal, ..SharedEntry::new(at, key, &item.record)? })
+        })
     }
 
     fn has_changes(&self) -> bool {
         !self.changes.is_empty()
     }
+
+    fn outdated_bytes(&self) -> usize {
+        let Some(backend) = self.node.upgrade() else { return 0 };
+        let rows = rows_of(&backend);
+        let earlier = self.changes.iter().filter_map(Changes::before);
+        earlier.chain([&self.reported]).map(|reported| reported.outdated_bytes(&rows)).sum()
+    }
+}
+
+fn rows_of(backend: &Backend) -> SortedMap<Key, Row> {
+    backend.read(|core, _| core.table().rows().clone())
 }

@@ -154,7 +154,7 @@ impl Entry {
     }
 
     /// Whether the entry holds a value, even one that is past its deadline.
-    pub(super) fn has_value(&self) -> bool {
+    pub(crate) fn has_value(&self) -> bool {
         matches!(self.content, Content::Value(_))
     }
 

@@ -572,6 +572,11 @@ pub struct MapSnapshot<'a> {
 }
 
 impl MapSnapshot<'_> {
+    /// All entries of the map, whatever their prefix.
+    pub(crate) fn entries(&self) -> &SortedMap<Key, Entry> {
+        &self.entries
+    }
+
     /// The values that were readable, in key order.
     pub fn readable(&self) -> impl Iterator<Item = (&Key, &Entry, &Value)> {
         readable(&self.entries, self.prefix, self.now)

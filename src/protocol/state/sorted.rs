@@ -235,6 +235,99 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
     }
 }
 
+impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
+    /// Returns the wanted items from `start` on, for as long as their keys are `within` some range.
+    ///
+    /// A chunk whose first and last keys are wanted is shared with this map, and so may bring
+    /// unwanted keys with it. The others are filtered.
+    pub(crate) fn part<Q: Ord + ?Sized>(
+        &self,
+        start: &Q,
+        within: impl Fn(&K) -> bool,
+        is_wanted: impl Fn(&K) -> bool,
+    ) -> Self
+    where
+        K: Borrow<Q>,
+    {
+        let mut chunks = Vec::new();
+        for chunk in self.chunks().iter().skip(self.search(start).chunk) {
+            let (Some((first, _)), Some((last, _))) = (chunk.first(), chunk.last()) else { break };
+            if first.borrow() > start && !within(first) {
+                break;
+            }
+            if is_wanted(first) && is_wanted(last) {
+                chunks.push(chunk.clone());
+                continue;
+            }
+            let mut wanted =
+                Vec::from_iter(chunk.iter().filter(|(key, _)| is_wanted(key)).cloned());
+            wanted.shrink_to_fit();
+            chunks.extend((!wanted.is_empty()).then(|| Arc::new(wanted)));
+        }
+        let len = chunks.iter().map(|chunk| chunk.len()).sum();
+        SortedMap { chunks: (len > 0).then(|| Arc::new(chunks)), len }
+    }
+}
+
+/// Walks through two maps in key order, and skips the chunks that they share.
+pub(crate) struct Pairs<K, V> {
+    maps: [SortedMap<K, V>; 2],
+    places: [Place; 2],
+    skips_shared: bool,
+}
+
+impl<K: Ord, V> Pairs<K, V> {
+    pub(crate) fn new(old: SortedMap<K, V>, new: SortedMap<K, V>) -> Self {
+        Pairs { maps: [old, new], places: Default::default(), skips_shared: true }
+    }
+
+    pub(crate) fn without_skipping(self) -> Self {
+        Pairs { skips_shared: false, ..self }
+    }
+
+    /// Returns the next key, with its old and its new value.
+    pub(crate) fn next(&mut self) -> Option<(&K, Option<&V>, Option<&V>)> {
+        let [old_map, new_map] = &self.maps;
+        let [old_place, new_place] = &mut self.places;
+        while self.skips_shared
+            && let Some(old) = old_map.chunks().get(old_place.chunk)
+            && let Some(new) = new_map.chunks().get(new_place.chunk)
+            && Arc::ptr_eq(old, new)
+        {
+            old_place.next_chunk();
+            new_place.next_chunk();
+        }
+        let old = old_map.at(*old_place);
+        let new = new_map.at(*new_place);
+        let key = old.into_iter().chain(new).map(|(key, _)| key).min()?;
+        count_step();
+        Some((key, old_map.take_at(old_place, key), new_map.take_at(new_place, key)))
+    }
+}
+
+impl Place {
+    fn next_chunk(&mut self) {
+        self.chunk += 1;
+        self.index = 0;
+    }
+}
+
+impl<K: Ord, V> SortedMap<K, V> {
+    fn at(&self, place: Place) -> Option<&(K, V)> {
+        self.chunks().get(place.chunk)?.get(place.index)
+    }
+
+    /// If the item at `place` has this key, returns its value and moves on.
+    fn take_at(&self, place: &mut Place, key: &K) -> Option<&V> {
+        let (_, value) = self.at(*place).filter(|(found, _)| found == key)?;
+        place.index += 1;
+        if self.at(*place).is_none() {
+            place.next_chunk();
+        }
+        Some(value)
+    }
+}
+
 impl<K, V> Default for SortedMap<K, V> {
     fn default() -> Self {
         SortedMap::new()
@@ -293,6 +386,37 @@ mod tests {
             assert_eq!(map.iter_after(&key).next(), model.range(key + 1..).next());
             let capacity: usize = map.chunks().iter().map(|chunk| chunk.capacity()).sum();
             assert!(capacity <= 3 * map.len() + 2, "room for {capacity} at {}", map.len());
+        }
+    }
+
+    #[test]
+    fn pairs_cover_every_difference_and_skip_shared_chunks() {
+        let mut rng = Rng::with_seed(1);
+        let mut map = SortedMap::new();
+        for step in 0..400 {
+            let range = 300..1_700;
+            let part = |map: &SortedMap<u32, u32>| {
+                map.part(&range.start, |key| range.contains(key), |key| range.contains(key))
+            };
+            let old = part(&map);
+            assert!(old.iter().eq(map.iter().filter(|(key, _)| range.contains(key))));
+            for _ in 0..rng.u8(..12) {
+                map.insert(rng.u32(..2_000), step);
+                map.remove(&rng.u32(..4_000));
+            }
+            let new = part(&map);
+            let mut rebuilt = old.clone();
+            let mut pairs = Pairs::new(old, new.clone());
+            let mut visited = 0;
+            while let Some((key, old, new)) = pairs.next() {
+                assert_eq!(rebuilt.remove(key).map(|(_, value)| value), old.copied());
+                if let Some(new) = new {
+                    rebuilt.insert(*key, *new);
+                }
+                visited += 1;
+            }
+            assert_eq!(rebuilt, new);
+            assert!(visited <= 24 * CHUNK);
         }
     }
 

@@ -10,6 +10,7 @@ mod services;
 mod appended;
 mod configuration;
 mod running;
+mod outlet;
 mod requests;
 mod session;
 mod control;

@@ -1,6 +1,6 @@
 //! A conversation in the line protocol, over a connection or over standard input and output.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::mem::take;
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::Ordering;
@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Sender;
 use grapevine_cluster::support::hang_up;
 use grapevine_service::log_limited;
-use grapevine_service::logging::SLOW;
 use log::Level;
 use rustix::process::{Pid, getppid};
 use serde_json::value::RawValue;
 
+use crate::agent::outlet::Outlet;
 use crate::agent::requests::answer;
 use crate::agent::requests::calls::Act;
 use crate::agent::requests::copy::{ClientCopy, SharedCopy};
@@ -33,6 +33,7 @@ use crate::agent::requests::withheld;
 use crate::agent::running::{Agent, End};
 use crate::agent::state::quota::{Client, SMALL_BYTES, Share};
 use crate::agent::state::resume::{Known, KnownView, Resume};
+use crate::agent::state::watches::Watches;
 use crate::agent::state::writing::Replies;
 use crate::events::Events;
 use crate::lines::{Lines, Writer, wait_for_hang_up};
@@ -51,6 +52,7 @@ struct Session {
     writer: Writer,
     replies: Arc<Replies>,
     following: Option<Following>,
+    watches: Arc<Watches>,
     /// Alive for as long as its stream is.
     copy: Weak<ClientCopy>,
     /// The entries for the next `watch` that resumes.
@@ -80,11 +82,8 @@ struct Following {
 
 /// Serves a client of the control socket until it disconnects.
 pub fn over_socket(agent: &Arc<Agent>, client: Client, stream: UnixStream) -> io::Result<()> {
-    // On macOS, this fails if the client has already closed the connection.
-    let _ = stream.set_write_timeout(Some(SLOW));
     let stream = Arc::new(stream);
-    let writer = Writer::new(Timed { output: SharedStream(stream.clone()), client });
-    let mut session = Session::new(agent, client, writer);
+    let mut session = Session::new(agent, client, Some(stream.clone()));
     session.keep_open = Some(Arc::new(KeepOpen(stream.clone())));
     let result = session.run(&*stream);
     if result.is_ok() {
@@ -107,55 +106,6 @@ impl Drop for KeepOpen {
     }
 }
 
-/// Shares one descriptor for reading and writing, because descriptors are limited.
-struct SharedStream(Arc<UnixStream>);
-
-impl Write for SharedStream {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        (&*self.0).write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        (&*self.0).flush()
-    }
-}
-
-/// Logs the writes that a client holds up by not reading.
-struct Timed<W> {
-    output: W,
-    client: Client,
-}
-
-impl<W: Write> Write for Timed<W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let begun = Instant::now();
-        loop {
-            let attempted = Instant::now();
-            let written = self.output.write(bytes);
-            if attempted.elapsed() < SLOW / 2 {
-                return written;
-            }
-            log_limited!(
-                target: module_path!(),
-                Level::Warn,
-                self.client.process_id(),
-                "{} has fallen {:.1?} behind in reading its connection, which holds up its \
-                 replies, events and calls",
-                self.client,
-                begun.elapsed()
-            );
-            // A socket's timeout only serves to name a client while it hangs.
-            if !written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
-                return written;
-            }
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.output.flush()
-    }
-}
-
 /// Serves the line protocol over standard input and output, with all events from the first one on.
 pub fn over_stdio(agent: &Arc<Agent>, events: Events, parent: Option<Pid>) -> io::Result<()> {
     let agent = agent.clone();
@@ -169,8 +119,7 @@ pub fn over_stdio(agent: &Arc<Agent>, events: Events, parent: Option<Pid>) -> io
     })?;
     thread::Builder::new().name("stdio".to_owned()).spawn(move || {
         let client = Client::new(None);
-        let mut session =
-            Session::new(&agent, client, Writer::new(Timed { output: io::stdout(), client }));
+        let mut session = Session::new(&agent, client, None);
         let greeted = session.writer.write(&line(&agent.started_event()));
         let talked = greeted
             .and_then(|()| session.follow(writing, Stream::of_events(events), None))
@@ -202,7 +151,10 @@ fn end_after(agent: &Agent, parent: Option<Pid>, reason: &'static str) -> End {
 }
 
 impl Session {
-    fn new(agent: &Arc<Agent>, client: Client, writer: Writer) -> Session {
+    /// Without a socket, it writes to standard output.
+    fn new(agent: &Arc<Agent>, client: Client, socket: Option<Arc<UnixStream>>) -> Session {
+        let watches = Arc::default();
+        let writer = Writer::new(Outlet::new(socket, agent, client, &watches));
         Session {
             agent: agent.clone(),
             client,
@@ -210,6 +162,7 @@ impl Session {
             replies: Replies::new(writer.clone()),
             writer,
             following: None,
+            watches,
             copy: Weak::new(),
             known: KnownView::default(),
             import: PendingImport::default(),
@@ -343,7 +296,9 @@ impl Session {
             Request::Health => Outcome::Reply(answer::health(agent)),
             Request::Metrics => Outcome::Reply(answer::metrics(agent)),
             Request::Events(events) => Outcome::Stream(events.open(agent, self.offers.interest())?),
-            Request::Watch(watch) => Outcome::Stream(watch.open(agent, take(&mut self.known))?),
+            Request::Watch(watch) => {
+                Outcome::Stream(watch.open(agent, take(&mut self.known), &self.watches)?)
+            }
             Request::Act(act) | Request::ActAll(act) | Request::TellAll(act) => {
                 self.call(id, *act, bytes)?
             }
@@ -370,7 +325,7 @@ impl Session {
             Request::SharedLost(list) => self.in_order(id, Task::lost(list))?,
             Request::SharedCopy(request) => self.keep_copy(&request)?,
             Request::SharedWatch(watch) => {
-                Outcome::Stream(watch.open(agent, take(&mut self.known))?)
+                Outcome::Stream(watch.open(agent, take(&mut self.known), &self.watches)?)
             }
             Request::SharedExport(export) => self.in_order(id, Task::export(export))?,
             Request::SharedImportRecords(import) => routes::import_records(import),
@@ -408,7 +363,7 @@ impl Session {
     fn keep_copy(&mut self, request: &SharedCopy) -> Result<Outcome, ReplyError> {
         self.agent.node.ensure_running()?;
         self.stop_following();
-        let copy = Arc::new(ClientCopy::new(request, self.writer.clone()));
+        let copy = Arc::new(ClientCopy::new(request, self.writer.clone(), self.watches.clone()));
         self.copy = Arc::downgrade(&copy);
         Ok(Outcome::Stream(copy.open()))
     }

@@ -27,6 +27,7 @@ use crate::agent::requests::streams::Stream;
 use crate::agent::running::Agent;
 use crate::agent::state::ledger::MAX_KEY_BYTES;
 use crate::agent::state::resume::change_line;
+use crate::agent::state::watches::Watches;
 use crate::events::wait_for_any;
 use crate::lines::Writer;
 use crate::protocol::line;
@@ -53,15 +54,17 @@ pub struct ClientCopy {
     /// By prefix, and without overlaps. A family has a watch once the client has its keys.
     ///
     /// Locked from taking a change until it is written, which keeps the changes in order.
-    families: Mutex<BTreeMap<String, Option<Watch<SharedEntry>>>>,
+    families: Mutex<BTreeMap<String, Option<Arc<Watch<SharedEntry>>>>>,
     added: (Sender<()>, Receiver<()>),
     writer: Writer,
+    watches: Arc<Watches>,
 }
 
 impl ClientCopy {
-    pub fn new(request: &SharedCopy, writer: Writer) -> ClientCopy {
+    pub fn new(request: &SharedCopy, writer: Writer, watches: Arc<Watches>) -> ClientCopy {
         let families = Mutex::default();
-        let mut copy = ClientCopy { resumed: Vec::new(), families, added: bounded(1), writer };
+        let mut copy =
+            ClientCopy { resumed: Vec::new(), families, added: bounded(1), writer, watches };
         for prefix in &request.prefixes {
             copy.add_family_of(prefix);
         }
@@ -134,8 +137,8 @@ impl ClientCopy {
         Ok(())
     }
 
-    fn write_family(&self, agent: &Agent, prefix: &str) -> io::Result<Watch<SharedEntry>> {
-        let watch = agent.shared.watch_writes(prefix);
+    fn write_family(&self, agent: &Agent, prefix: &str) -> io::Result<Arc<Watch<SharedEntry>>> {
+        let watch = self.watches.add(agent.shared.watch_writes(prefix));
         let mark = |event: &str| iter::once(line(&json!({"event": event, "prefix": prefix})));
         let found = iter::from_fn(|| watch.next_found()).map(change_line);
         self.writer.write_all(mark("copying").chain(found).chain(mark("copied")))?;

@@ -1,5 +1,6 @@
 //! Requests that start a stream of events, changes or messages. A connection has one at a time.
 
+use std::sync::Arc;
 use std::time::Duration;
 use std::{io, iter, thread};
 
@@ -12,6 +13,7 @@ use serde_json::value::RawValue;
 use crate::agent::requests::requester::Requester;
 use crate::agent::running::Agent;
 use crate::agent::state::resume::{KnownView, Watched, change_line};
+use crate::agent::state::watches::Watches;
 use crate::events;
 use crate::lines::Writer;
 use crate::protocol::reply_line::ReplyLine;
@@ -104,24 +106,36 @@ impl Events {
 }
 
 impl Watch {
-    pub fn open(self, agent: &Agent, known: KnownView) -> Result<Stream, ReplyError> {
+    pub fn open(
+        self,
+        agent: &Agent,
+        known: KnownView,
+        watches: &Arc<Watches>,
+    ) -> Result<Stream, ReplyError> {
         let is_complete = agent.has_joined() && !agent.is_restoring();
+        let watches = watches.clone();
         watch(agent, self.resume.then_some(known), is_complete, wait_until_settled, move |agent| {
-            agent.node.watch(&self.prefix)
+            watches.add(agent.node.watch(&self.prefix))
         })
     }
 }
 
 impl SharedWatch {
-    pub fn open(self, agent: &Agent, known: KnownView) -> Result<Stream, ReplyError> {
+    pub fn open(
+        self,
+        agent: &Agent,
+        known: KnownView,
+        watches: &Arc<Watches>,
+    ) -> Result<Stream, ReplyError> {
         let prefix = self.prefix.unwrap_or_default();
         let has_earlier_keys = !known.is_empty();
         let wait = move |agent: &Agent, client: &Requester| {
             client.wait_for_newer_keys(agent, has_earlier_keys)
         };
         let is_complete = agent.shared.wait_readable(Duration::ZERO).is_ok();
+        let watches = watches.clone();
         watch(agent, self.resume.then_some(known), is_complete, wait, move |agent| {
-            agent.shared.watch(&prefix)
+            watches.add(agent.shared.watch(&prefix))
         })
     }
 }
@@ -161,7 +175,7 @@ fn watch<E: Watched + Send + 'static>(
     known: Option<KnownView>,
     is_complete: bool,
     wait: impl FnOnce(&Agent, &Requester) -> bool + Send + 'static,
-    start: impl FnOnce(&Agent) -> grapevine_cluster::Watch<E> + Send + 'static,
+    start: impl FnOnce(&Agent) -> Arc<grapevine_cluster::Watch<E>> + Send + 'static,
 ) -> Result<Stream, ReplyError> {
     agent.node.ensure_running()?;
     let Some(known) = known else {

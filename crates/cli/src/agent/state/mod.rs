@@ -6,5 +6,6 @@ pub mod ledger;
 pub mod own_keys;
 pub mod resume;
 pub mod key_file;
+pub mod watches;
 pub mod write_log;
 pub mod writing;
