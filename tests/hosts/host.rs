@@ -125,6 +125,10 @@ impl Host {
         ip(&format!("-n {} link set eth0 {state}", self.namespace)).unwrap();
     }
 
+    pub fn set_mtu(&self, bytes: u32) {
+        ip(&format!("-n {} link set eth0 mtu {bytes}", self.namespace)).unwrap();
+    }
+
     /// Whether the interface carries packets. This takes a moment after it is set up.
     pub fn is_up(&self) -> bool {
         ip(&format!("-n {} -o link show eth0", self.namespace)).unwrap().contains("state UP")

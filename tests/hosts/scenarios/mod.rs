@@ -7,6 +7,7 @@ mod cuts;
 mod interfaces;
 mod join;
 mod loss;
+mod runs;
 mod slow_links;
 mod stop;
 mod unreachable;
@@ -42,6 +43,8 @@ pub const SCENARIOS: &[Scenario] = &[
     ("boot-seed-on-bridge", booting::seed_with_only_a_bridge),
     ("boot-silent-dns", booting::silent_dns),
     ("boot-temporary-addresses", booting::temporary_addresses),
+    ("runs-ipv4", |name| runs::runs(name, Family::V4)),
+    ("runs-ipv6", |name| runs::runs(name, Family::V6)),
     ("join-ipv4", |name| join::join(name, Family::V4)),
     ("join-ipv6", |name| join::join(name, Family::V6)),
 ];

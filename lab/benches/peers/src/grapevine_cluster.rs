@@ -77,8 +77,11 @@ impl GrapevineCluster {
         };
         config.initial = initial.collect::<Outcome<_>>()?;
         config.keyring = self.keyring.clone();
-        let transport = Lossy { udp: UdpTransport::bind(bind)?, loss: self.loss };
-        let node = Builder::from(config).transport(Arc::new(transport)).start()?;
+        let udp = UdpTransport::bind(bind)?;
+        // A custom transport sends its datagrams one by one.
+        let transport: Arc<dyn Transport> =
+            if self.loss > 0.0 { Arc::new(Lossy { udp, loss: self.loss }) } else { Arc::new(udp) };
+        let node = Builder::from(config).transport(transport).start()?;
         let failures = node.subscribe(EventFilter::all().kinds([EventKind::PeerFailed]));
         self.nodes.push(Member { node, failures });
         Ok(())

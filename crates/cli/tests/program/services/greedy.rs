@@ -117,6 +117,62 @@ fn unread_lists_are_limited_and_never_copied() {
     until("the memory is free again", || talk.ask(json!({"do": "shared_list"}))["ok"] == true);
 }
 
+fn watching(agent: &Agent, request: &str) -> BufReader<UnixStream> {
+    let mut stream = UnixStream::connect(&agent.control).unwrap();
+    writeln!(stream, "{}", json!({"do": request, "prefix": "k/"})).unwrap();
+    BufReader::new(stream)
+}
+
+#[test]
+fn watchers_of_many_keys_take_little_memory() {
+    if skip::without_proc() {
+        return;
+    }
+    let agent = Agent::start(&[]);
+    let mut talk = agent.connect();
+    for n in 0..8_000 {
+        talk.done(json!({"do": "shared_set", "key": format!("k/{n}"), "value": n}));
+        talk.done(json!({"do": "set", "key": format!("k/{n}"), "value": n}));
+    }
+    let mut watchers = Vec::new();
+    let mut memory_with_more = || {
+        for request in ["shared_watch", "watch"].repeat(8) {
+            let mut watcher = watching(&agent, request);
+            assert!((&mut watcher).lines().any(|line| line.unwrap().contains("synced")));
+            watchers.push(watcher);
+        }
+        figure(&agent, "status", "VmRSS:")
+    };
+    let before = memory_with_more();
+    let each = memory_with_more().saturating_sub(before) / 16;
+    assert!(each < 500, "{each} kB");
+}
+
+#[test]
+fn old_values_that_stalled_watchers_keep_are_limited() {
+    let agent = Agent::start(&[]);
+    let mut talk = agent.connect();
+    let mut write_all = |letter: &str| {
+        for n in 0..200 {
+            let value = letter.repeat(40_000);
+            talk.done(json!({"do": "shared_set", "key": format!("k/{n}"), "value": value}));
+        }
+    };
+    write_all("a");
+    let mut watchers = Vec::from_iter((0..24).map(|_| watching(&agent, "shared_watch")));
+    for watcher in &mut watchers {
+        assert!(watcher.lines().any(|line| line.unwrap().contains("added")));
+    }
+    write_all("b");
+    let is_closed = |watcher: &BufReader<UnixStream>| watcher.get_ref().write(b"\n").is_err();
+    until("the budget has run out", || watchers.iter().any(is_closed));
+
+    let is_last = |line: &str| line.contains("k/199") && line.contains("bbb");
+    let catches_up =
+        |it: BufReader<UnixStream>| it.lines().map_while(Result::ok).any(|it| is_last(&it));
+    assert!(watchers.into_iter().any(catches_up));
+}
+
 /// One process gets half of the 258 MiB for lines that are being read.
 #[test]
 #[ignore = "slow"]
