@@ -293,6 +293,13 @@ impl Service {
         self.inner.runtime.directory.subscribe(interest)
     }
 
+    /// Returns the action that takes this member's calls for a pattern without a provider, such as
+    /// a fallback. Not public API.
+    #[doc(hidden)]
+    pub fn stand_in_for(&self, pattern: &Pattern) -> Option<Pattern> {
+        self.inner.runtime.stand_in_for(pattern)
+    }
+
     /// Begins a call that may take several [attempts](CallOptions::attempts). Not public API.
     #[doc(hidden)]
     pub fn attempts(&self) -> Arc<Attempts> {

@@ -14,7 +14,6 @@ mod state;
 mod eviction;
 mod writing;
 mod importing;
-mod stand_in;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,19 +1,9 @@
 //! Decides whether a pattern without a provider is a problem, by asking the router.
 
-use crate::handle::Service;
 use crate::pattern::Pattern;
 use crate::routing::{Constraints, choose};
 use crate::runtime::Runtime;
 use crate::snapshot::Decision;
-
-impl Service {
-    /// Returns the action that takes this member's calls for a pattern without a provider, such as
-    /// a fallback. Not public API.
-    #[doc(hidden)]
-    pub fn stand_in_for(&self, pattern: &Pattern) -> Option<Pattern> {
-        self.runtime().stand_in_for(pattern)
-    }
-}
 
 impl Runtime {
     /// Whether a pattern without a provider deserves an alarm.
@@ -21,7 +11,7 @@ impl Runtime {
         !self.routes.is_retired(pattern) && self.stand_in_for(pattern).is_none()
     }
 
-    fn stand_in_for(&self, pattern: &Pattern) -> Option<Pattern> {
+    pub(crate) fn stand_in_for(&self, pattern: &Pattern) -> Option<Pattern> {
         let candidates = self.candidates(None, pattern);
         let Decision::Run(route, _) = choose(&candidates, pattern, &Constraints::default()) else {
             return None;
