@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::host::Family;
-use crate::network::{LONG, Network};
+use crate::network::{HOSTS, LONG, Network};
 
 const DROP_RUNS: &str = "meta length > 1500 counter name caught drop";
 const ROUNDS: u64 = 20;
@@ -35,7 +35,9 @@ pub fn runs(name: &str, family: Family) {
     }
     let incoming = spread_large_values(&mut network);
     let lost = caught(&network);
-    assert!((1..ROUNDS * 2).contains(&lost), "{lost} runs were dropped");
+    // Without a pause, every transfer would lose at least one.
+    let transfers = ROUNDS * (HOSTS as u64 - 1);
+    assert!((1..transfers / 2).contains(&lost), "{lost} runs were dropped");
 
     for host in &mut network.hosts {
         assert_eq!(host.figures().send_errors, 0);
