@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Weak;
+use std::time::Duration;
 
 use crate::event::Event;
 use crate::instant::Instant;
-use crate::member::{Name, PeerAddr};
+use crate::member::{Name, PeerAddr, whole_milliseconds};
 use crate::node::backend::Backend;
 use crate::node::entry::{Entry, MemberSnapshot};
-use crate::node::reported::{Changes, Item, Reported, Scope};
+use crate::node::reported::{Changes, Found, Item, Reported, Scope};
 use crate::node::watch::{Change, View, drop_first};
 use crate::protocol::state::{self, SortedMap};
-use crate::value::{Key, is_listed};
+use crate::value::{Key, Value, is_listed};
 
 pub(super) struct LiveView {
     node: Weak<Backend>,
@@ -30,8 +31,24 @@ struct Queued {
     changes: Changes<state::Entry>,
 }
 
+/// The fields of an entry that can change while its value stays the same.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) struct Note {
+    version: u64,
+    /// 0 if there is none.
+    ttl_ms: u64,
+    stale: bool,
+}
+
 impl Item for state::Entry {
+    type Note = Note;
+
     const FOLLOWS_RENEWALS: bool = false;
+
+    fn note(&self, now: Instant) -> Note {
+        let ttl_ms = self.ttl(now).map_or(0, whole_milliseconds);
+        Note { version: self.version, ttl_ms, stale: self.stale }
+    }
 
     fn is_listed(key: &str, prefix: &str) -> bool {
         is_listed(key, prefix)
@@ -51,7 +68,7 @@ impl Item for state::Entry {
     }
 
     fn bytes(&self) -> usize {
-        self.content.size() + state::Entry::OVERHEAD
+        self.readable(Instant::ZERO).map_or(0, Value::own_bytes) + size_of::<(Key, Self)>()
     }
 }
 
@@ -173,9 +190,16 @@ impl View<Entry> for LiveView {
     fn next_change(&mut self) -> Option<Change> {
         let Queued { peer, name, changes } = self.changes.front_mut()?;
         let change = changes.next().and_then(|change| {
-            change.filter_map(|found| {
-                let entry = (&found.key, &found.item, found.item.readable(found.at)?);
-                Some(Entry::new(*peer, name.clone(), found.at, entry))
+            change.filter_map(|Found { key, item, note, .. }| {
+                Some(Entry {
+                    peer: *peer,
+                    name: name.clone(),
+                    key,
+                    value: item.readable(Instant::ZERO)?.clone(),
+                    version: note.version,
+                    ttl: (note.ttl_ms > 0).then(|| Duration::from_millis(note.ttl_ms)),
+                    stale: note.stale,
+                })
             })
         });
         if changes.is_empty() {

@@ -5,21 +5,28 @@
 
 use std::sync::Arc;
 
+use siphasher::sip::SipHasher13;
+
 use crate::instant::Instant;
 use crate::node::watch::Change;
 use crate::protocol::state::{Pairs, SortedMap};
 use crate::value::Key;
 
 /// A change takes a chunk of up to 32 entries out of the sharing. With this many entries for each
-/// change, about an eighth of them are private.
-const ENTRIES_PER_EDIT: usize = 256;
+/// change, about a sixteenth of them are private.
+const ENTRIES_PER_EDIT: usize = 512;
 /// Fewer entries fill hardly any chunk, so there is nothing to share.
 const FEWEST_TO_SHARE: usize = 64;
 
 /// An entry of a map or of the table.
 pub(crate) trait Item: Clone {
-    /// Whether a write that is no update still replaces the reported one.
+    /// What a change says about an item that depends on when it was reported, such as its TTL.
+    type Note: Copy + PartialEq;
+
+    /// Whether a write that is no update still replaces the note.
     const FOLLOWS_RENEWALS: bool;
+
+    fn note(&self, now: Instant) -> Self::Note;
 
     fn is_listed(key: &str, prefix: &str) -> bool;
 
@@ -31,7 +38,7 @@ pub(crate) trait Item: Clone {
     /// Whether nothing that a watch could report differs.
     fn is_same(&self, other: &Self) -> bool;
 
-    /// Roughly the memory that it keeps alive.
+    /// Roughly the memory that it keeps alive, divided among the copies that share its value.
     fn bytes(&self) -> usize;
 }
 
@@ -44,37 +51,37 @@ pub(crate) struct Scope<V> {
 }
 
 #[derive(Clone)]
-pub(crate) struct Reported<V> {
+pub(crate) struct Reported<V: Item> {
     scope: Scope<V>,
     /// Shared chunks bring tombstones and unlisted keys with them, which don't count.
     items: SortedMap<Key, V>,
     /// The number of items that count.
     len: usize,
-    /// When each value with a TTL was reported, unless that was at `since`.
-    times: SortedMap<Key, Instant>,
+    /// The notes that differ from what their item would have given at `since`. They go by a hash,
+    /// which takes half the memory of a key.
+    notes: SortedMap<u64, V::Note>,
     since: Instant,
     /// The changes since the chunks were last shared.
     edits: usize,
 }
 
 /// An entry of a change.
-pub(crate) struct Found<V> {
+pub(crate) struct Found<V: Item> {
     pub(crate) key: Key,
     pub(crate) item: V,
-    /// When the item was read. It had a value then.
-    pub(crate) at: Instant,
+    pub(crate) note: V::Note,
     /// For a removal, when it was found, and what the source had in the item's place.
     pub(crate) removal: Option<(Instant, Option<V>)>,
 }
 
 /// Changes that a watch has yet to hand out. There is at least one.
-pub(crate) enum Changes<V> {
+pub(crate) enum Changes<V: Item> {
     One(Option<Change<Found<V>>>),
     Many(Box<Scan<V>>),
 }
 
 /// Either the removals of a full comparison, or its other changes.
-pub(crate) struct Scan<V> {
+pub(crate) struct Scan<V: Item> {
     before: Reported<V>,
     pairs: Pairs<Key, V>,
     now: Instant,
@@ -83,7 +90,7 @@ pub(crate) struct Scan<V> {
 }
 
 /// The result of a full comparison.
-pub(crate) struct Comparison<V> {
+pub(crate) struct Comparison<V: Item> {
     pub(crate) removals: Option<Changes<V>>,
     pub(crate) arrivals: Option<Changes<V>>,
 }
@@ -127,7 +134,7 @@ impl<V: Item> Scope<V> {
 impl<V: Item> Reported<V> {
     pub(crate) fn new(scope: Scope<V>) -> Reported<V> {
         let items = SortedMap::new();
-        Reported { scope, items, len: 0, times: SortedMap::new(), since: Instant::ZERO, edits: 0 }
+        Reported { scope, items, len: 0, notes: SortedMap::new(), since: Instant::ZERO, edits: 0 }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -144,7 +151,12 @@ impl<V: Item> Reported<V> {
         let old = self.items.get(key);
         let difference = self.scope.difference(key, old, current, now);
         let change = self.change(difference, key, old, current, now);
-        self.apply(difference, key, current, now);
+        if difference != Difference::None {
+            let old = old.cloned();
+            self.take_note(difference, key, old.as_ref(), current, now);
+            self.restore(key, current.filter(|_| difference != Difference::Removed));
+            self.edits += 1;
+        }
         change.map(|change| Changes::One(Some(change)))
     }
 
@@ -172,17 +184,9 @@ impl<V: Item> Reported<V> {
                 Difference::Added | Difference::Updated => arrivals += 1,
                 Difference::None | Difference::Renewed => {}
             }
-            match difference {
-                Difference::None if new.is_some_and(|it| has_expired(it, now)) => {
-                    self.restore(key, None);
-                }
-                Difference::None => {}
-                Difference::Renewed if !V::FOLLOWS_RENEWALS => self.restore(key, old),
-                Difference::Removed => {
-                    self.restore(key, None);
-                    self.note(difference, key, None, now);
-                }
-                _ => self.note(difference, key, new, now),
+            self.take_note(difference, key, old, new, now);
+            if new.is_some_and(|it| has_expired(it, now)) {
+                self.restore(key, None);
             }
         }
         let scan = |is_for_removals, left| {
@@ -195,7 +199,7 @@ impl<V: Item> Reported<V> {
 
     /// Whether so many chunks have been copied that [`Reported::share_with`] is due.
     pub(crate) fn should_share(&self) -> bool {
-        self.len >= FEWEST_TO_SHARE && self.edits * ENTRIES_PER_EDIT >= self.len
+        self.len >= FEWEST_TO_SHARE && self.edits * ENTRIES_PER_EDIT >= self.items.len()
     }
 
     /// Takes over the source's chunks wherever they hold what was reported.
@@ -208,13 +212,13 @@ impl<V: Item> Reported<V> {
         self.edits = 0;
     }
 
-    /// Returns the memory of the reported items that the source no longer has.
+    /// Returns this watch's part of the memory of the items that the source no longer has.
     pub(crate) fn outdated_bytes(&self, source: &SortedMap<Key, V>) -> usize {
         let mut pairs = Pairs::new(self.items.clone(), self.scope.part_of(source));
         let mut bytes = 0;
         while let Some((key, old, new)) = pairs.next() {
             if let Some(old) = old.filter(|old| new.is_none_or(|new| !old.is_same(new))) {
-                bytes += key.len() + old.bytes();
+                bytes += old.bytes() / self.items.sharers_of(key);
             }
         }
         bytes
@@ -231,30 +235,37 @@ impl<V: Item> Reported<V> {
         }
     }
 
-    fn apply(&mut self, difference: Difference, key: &Key, current: Option<&V>, now: Instant) {
-        let reported = match difference {
+    /// Brings the count and the notes up to date with a difference.
+    fn take_note(
+        &mut self,
+        difference: Difference,
+        key: &Key,
+        old: Option<&V>,
+        new: Option<&V>,
+        now: Instant,
+    ) {
+        let note = match difference {
             Difference::None => return,
-            Difference::Renewed if !V::FOLLOWS_RENEWALS => return,
             Difference::Removed => None,
-            Difference::Added | Difference::Updated | Difference::Renewed => current,
+            Difference::Renewed if !V::FOLLOWS_RENEWALS => old.map(|old| self.note_of(key, old)),
+            Difference::Added | Difference::Updated | Difference::Renewed => {
+                new.map(|new| new.note(now))
+            }
         };
-        self.restore(key, reported);
-        self.note(difference, key, reported, now);
-        self.edits += 1;
-    }
-
-    /// Keeps the count and the times up to date with a key that now stands for `reported`.
-    fn note(&mut self, difference: Difference, key: &Key, reported: Option<&V>, now: Instant) {
+        match note.filter(|note| new.is_some_and(|new| new.note(self.since) != *note)) {
+            Some(note) => self.notes.insert(hash_of(key), note),
+            None if self.notes.is_empty() => {}
+            None => drop(self.notes.remove(&hash_of(key))),
+        }
         match difference {
             Difference::Added => self.len += 1,
             Difference::Removed => self.len -= 1,
             Difference::None | Difference::Updated | Difference::Renewed => {}
         }
-        if now != self.since && reported.is_some_and(|item| item.deadline().is_some()) {
-            self.times.insert(key.clone(), now);
-        } else {
-            self.times.remove(key);
-        }
+    }
+
+    fn note_of(&self, key: &Key, item: &V) -> V::Note {
+        self.notes.get(&hash_of(key)).copied().unwrap_or_else(|| item.note(self.since))
     }
 
     fn change(
@@ -265,8 +276,14 @@ impl<V: Item> Reported<V> {
         new: Option<&V>,
         now: Instant,
     ) -> Option<Change<Found<V>>> {
-        let arrival =
-            || Some(Found { key: key.clone(), item: new?.clone(), at: now, removal: None });
+        let arrival = || {
+            Some(Found {
+                key: key.clone(),
+                item: new?.clone(),
+                note: new?.note(now),
+                removal: None,
+            })
+        };
         match difference {
             Difference::None | Difference::Renewed => None,
             Difference::Added => arrival().map(Change::Added),
@@ -274,7 +291,7 @@ impl<V: Item> Reported<V> {
             Difference::Removed => Some(Change::Removed(Found {
                 key: key.clone(),
                 item: old?.clone(),
-                at: self.times.get(key).copied().unwrap_or(self.since),
+                note: self.note_of(key, old?),
                 removal: Some((now, new.cloned())),
             })),
         }
@@ -314,6 +331,10 @@ impl<V: Item> Changes<V> {
     }
 }
 
+fn hash_of(key: &str) -> u64 {
+    SipHasher13::new().hash(key.as_bytes())
+}
+
 fn has_expired(item: &impl Item, now: Instant) -> bool {
     item.deadline().is_some_and(|deadline| deadline <= now)
 }
@@ -336,7 +357,13 @@ mod tests {
     }
 
     impl<const FOLLOWS: bool> Item for Write<FOLLOWS> {
+        type Note = Note;
+
         const FOLLOWS_RENEWALS: bool = FOLLOWS;
+
+        fn note(&self, now: Instant) -> Self::Note {
+            (self.version, self.deadline.map(|deadline| deadline - now))
+        }
 
         fn is_listed(key: &str, _: &str) -> bool {
             !key.starts_with("b/0012")
@@ -363,19 +390,20 @@ mod tests {
         Reported::new(Scope { prefix: "b/".into(), is_update: |old, new| old.value != new.value })
     }
 
-    /// A change, in a form that can be compared. The time only matters with a TTL.
-    type Told<const F: bool> = (&'static str, Key, Write<F>, Option<Instant>);
+    /// A change, in a form that can be compared.
+    type Told = (&'static str, Key, Option<u8>, Note);
+    type Note = (u64, Option<Duration>);
 
-    fn told<const F: bool>(queued: impl IntoIterator<Item = Changes<Write<F>>>) -> Vec<Told<F>> {
+    fn told<const F: bool>(queued: impl IntoIterator<Item = Changes<Write<F>>>) -> Vec<Told> {
         let mut all = Vec::new();
         for mut changes in queued {
             while !changes.is_empty() {
-                let (kind, Found { key, item, at, .. }) = match changes.next().unwrap() {
+                let (kind, Found { key, item, note, .. }) = match changes.next().unwrap() {
                     Change::Added(found) => ("added", found),
                     Change::Updated(found) => ("updated", found),
                     Change::Removed(found) => ("removed", found),
                 };
-                all.push((kind, key, item.clone(), item.deadline.and(Some(at))));
+                all.push((kind, key, item.value, note));
             }
         }
         all
@@ -383,14 +411,17 @@ mod tests {
 
     /// A watch with a plain copy of what it has reported.
     #[derive(Default)]
-    struct Model<const F: bool>(BTreeMap<Key, (Write<F>, Option<Instant>)>);
+    struct Model<const F: bool>(BTreeMap<Key, (Write<F>, Note)>);
 
     impl<const F: bool> Model<F> {
-        fn refresh(&mut self, key: &Key, new: Option<&Write<F>>, now: Instant) -> Option<Told<F>> {
+        fn refresh(&mut self, key: &Key, new: Option<&Write<F>>, now: Instant) -> Option<Told> {
             let is_listed = key.starts_with("b/") && Write::<F>::is_listed(key, "");
             let Some(new) = new.filter(|it| is_listed && it.has_value() && !has_expired(*it, now))
             else {
-                return self.0.remove(key).map(|(old, at)| ("removed", key.clone(), old, at));
+                return self
+                    .0
+                    .remove(key)
+                    .map(|(old, note)| ("removed", key.clone(), old.value, note));
             };
             let kind = match self.0.get(key) {
                 None => Some("added"),
@@ -398,9 +429,9 @@ mod tests {
                 Some((old, _)) if F && old != new => None,
                 Some(_) => return None,
             };
-            let at = new.deadline.and(Some(now));
-            self.0.insert(key.clone(), (new.clone(), at));
-            Some((kind?, key.clone(), new.clone(), at))
+            let note = new.note(now);
+            self.0.insert(key.clone(), (new.clone(), note));
+            Some((kind?, key.clone(), new.value, note))
         }
     }
 
@@ -464,10 +495,14 @@ mod tests {
                     reported.share_with(&source);
                 }
             }
-            assert!(private(&reported, &source) <= 2_100);
+            assert!(private(&reported, &source) <= 1_100);
             assert_eq!(reported.outdated_bytes(&source), 0);
         }
+        reported.share_with(&source);
         source.insert(key(0), write(2));
-        assert_eq!(reported.outdated_bytes(&source), 108);
+        assert_eq!(reported.outdated_bytes(&source), 100);
+        let mut other = self::reported();
+        other.refresh_all(&reported.items, Instant::ZERO);
+        assert_eq!([&reported, &other].map(|it| it.outdated_bytes(&source)), [50, 50]);
     }
 }

@@ -285,8 +285,14 @@ impl<T> Watch<T> {
         self.view.lock().refresh_all();
     }
 
-    /// Estimates the memory of the entries that the node has replaced, but that this watch keeps
-    /// until its changes are read. Not public API.
+    /// Whether changes may be waiting to be read. Not public API.
+    #[doc(hidden)]
+    pub fn is_behind(&self) -> bool {
+        self.events.queued() > 0 || self.view.lock().has_changes()
+    }
+
+    /// Estimates this watch's part of the memory of the entries that the node has replaced, and that
+    /// it keeps until its changes are read. Not public API.
     #[doc(hidden)]
     pub fn outdated_bytes(&self) -> usize {
         self.view.lock().outdated_bytes()

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use crate::event::{Event, EventFilter};
 use crate::instant::Instant;
@@ -98,7 +99,14 @@ pub(super) struct SharedView {
 }
 
 impl Item for Row {
+    /// The TTL in microseconds, or 0 if there is none.
+    type Note = u64;
+
     const FOLLOWS_RENEWALS: bool = true;
+
+    fn note(&self, now: Instant) -> u64 {
+        self.deadline().map_or(0, |deadline| deadline.as_micros().saturating_sub(now.as_micros()))
+    }
 
     fn is_listed(key: &str, prefix: &str) -> bool {
         is_listed_under(prefix, key)
@@ -117,7 +125,7 @@ impl Item for Row {
     }
 
     fn bytes(&self) -> usize {
-        self.record.encoded().len() + size_of::<(Key, Row)>()
+        self.record.own_bytes() + size_of::<(Key, Row)>()
     }
 }
 
@@ -159,11 +167,16 @@ impl View<SharedEntry> for SharedView {
         if changes.is_empty() {
             drop_first(&mut self.changes);
         }
-        change?.filter_map(|Found { key, item, at, removal }| {
+        change?.filter_map(|Found { key, item, note, removal }| {
             let removal = removal.and_then(|(now, current)| {
                 Removal::of(now, &item.record, current.as_ref().map(|row| &row.record))
             });
-            Some(SharedEntry { removal, ..SharedEntry::new(at, key, &item.record)? })
+            let ttl = item.deadline().map(|_| Duration::from_micros(note));
+            Some(SharedEntry {
+                ttl,
+                removal,
+                ..SharedEntry::new(Instant::ZERO, key, &item.record)?
+            })
         })
     }
 

@@ -170,6 +170,11 @@ impl Value {
         msgpack::read_all_seed(&self.0, converted.seed())?;
         Ok(Cow::Owned(converted.bytes))
     }
+
+    /// Its size, divided among the clones that share its bytes.
+    pub(crate) fn own_bytes(&self) -> usize {
+        self.0.len() / Arc::strong_count(&self.0)
+    }
 }
 
 /// Lets `read` walk through a value as other languages see it. A value that isn't valid MessagePack

@@ -130,6 +130,14 @@ impl<K, V> SortedMap<K, V> {
         Some(value)
     }
 
+    /// Returns how many maps share the chunk that a key belongs in. Unchanged clones count as one.
+    pub(crate) fn sharers_of(&self, key: &K) -> usize
+    where
+        K: Ord,
+    {
+        self.chunks().get(self.search(key).chunk).map_or(1, Arc::strong_count)
+    }
+
     fn chunks(&self) -> &[Chunk<K, V>] {
         self.chunks.as_deref().map_or(&[], Vec::as_slice)
     }

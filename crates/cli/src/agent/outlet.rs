@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use grapevine_cluster::support::hang_up;
 use grapevine_service::log_limited;
@@ -14,14 +14,18 @@ use crate::agent::running::Agent;
 use crate::agent::state::quota::{Client, Share};
 use crate::agent::state::watches::Watches;
 
-/// Logs the writes that a client holds up by not reading, and counts the memory that it keeps alive
-/// meanwhile.
+const COUNT_PERIOD: Duration = Duration::from_secs(1);
+
+/// Logs the writes that a client holds up by not reading, and counts the memory that its watches keep
+/// while it is behind.
 pub struct Outlet {
     /// Also used for reading, because descriptors are limited. `None` stands for standard output.
     socket: Option<Arc<UnixStream>>,
     agent: Arc<Agent>,
     client: Client,
     watches: Arc<Watches>,
+    held: Option<Share>,
+    counted: Instant,
 }
 
 impl Outlet {
@@ -35,33 +39,48 @@ impl Outlet {
             // On macOS, this fails if the client has already closed the connection.
             let _ = socket.set_write_timeout(Some(SLOW));
         }
-        Outlet { socket, agent: agent.clone(), client, watches: watches.clone() }
+        Outlet {
+            socket,
+            agent: agent.clone(),
+            client,
+            watches: watches.clone(),
+            held: None,
+            counted: Instant::now(),
+        }
     }
 
     /// Reserves the memory of the old entries in the client's watches, or disconnects it, which
     /// frees them.
-    fn hold_watches(&self, socket: &UnixStream) -> io::Result<Option<Share>> {
-        let bytes = self.watches.outdated_bytes();
-        self.agent.quotas.hold_reply(self.client, bytes).map_err(|_| {
+    fn count_watches(&mut self) -> io::Result<()> {
+        let is_due = self.counted.elapsed() >= COUNT_PERIOD;
+        if self.held.is_some() && (is_due || !self.watches.is_any_behind()) {
+            self.held = None;
+        }
+        let Some(socket) = self.socket.as_deref().filter(|_| is_due) else { return Ok(()) };
+        let bytes = if self.watches.is_any_behind() { self.watches.outdated_bytes() } else { 0 };
+        self.counted = Instant::now();
+        let Ok(held) = self.agent.quotas.hold_watches(self.client, bytes) else {
             log_limited!(
                 target: module_path!(),
                 Level::Warn,
                 self.client.process_id(),
-                "disconnecting {}, because it isn't reading its watches, and there is no room for \
-                 the {bytes} bytes of old entries that they keep",
+                "disconnecting {}, because it reads its watches too slowly, and there is no room \
+                 for the {bytes} bytes of old entries that they keep",
                 self.client
             );
             hang_up(socket);
-            io::ErrorKind::BrokenPipe.into()
-        })
+            return Err(io::ErrorKind::BrokenPipe.into());
+        };
+        self.held = held;
+        Ok(())
     }
 }
 
 impl Write for Outlet {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let begun = Instant::now();
-        let mut held = None;
         loop {
+            self.count_watches()?;
             let attempted = Instant::now();
             let written = match self.socket.as_deref() {
                 Some(mut socket) => socket.write(bytes),
@@ -79,13 +98,10 @@ impl Write for Outlet {
                 self.client,
                 begun.elapsed()
             );
-            let has_timed_out =
-                written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
-            let Some(socket) = self.socket.as_deref().filter(|_| has_timed_out) else {
+            // A socket's timeout only serves to notice a client while it hangs.
+            if !written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
                 return written;
-            };
-            drop(held.take());
-            held = self.hold_watches(socket)?;
+            }
         }
     }
 

@@ -16,6 +16,7 @@ use crate::config::Limits;
 use crate::instant::Instant;
 use crate::member::PeerAddr;
 use crate::protocol::context::Context;
+use crate::protocol::logging::debug;
 use crate::protocol::path::{Path, Sender};
 use crate::protocol::phase::Phase;
 use crate::protocol::replication::transfer::{Transfers, ValueKey};
@@ -385,8 +386,16 @@ impl Server {
             },
         };
         let earlier = self.answers.iter().position(|(other, _)| request.repeats(other));
-        if rest.fills_gap() || earlier.is_some() {
-            self.runs.on_loss(cx.now);
+        let cuts_pieces_short = earlier.is_some_and(|it| self.answers[it].1.has_more_pieces());
+        if (rest.fills_gap() || cuts_pieces_short)
+            && let Some(pause) = self.runs.on_loss(cx.now)
+        {
+            debug!(
+                cx,
+                Paths,
+                "{} has asked for pieces again, so they go out one by one for {pause:?}",
+                cx.members.label(path.peer())
+            );
         }
         let answer = Answer::new(cx, path, id, limit, rest);
         match earlier {

@@ -32,15 +32,17 @@ impl Runs {
         is_allowed
     }
 
-    /// Notes that a receiver has asked for pieces again.
-    pub(super) fn on_loss(&mut self, now: Instant) {
-        self.pause = match std::mem::take(&mut self.pieces) {
+    /// Notes that a receiver has asked for pieces again. Returns the pause, if runs were in use.
+    pub(super) fn on_loss(&mut self, now: Instant) -> Option<Duration> {
+        let pieces = std::mem::take(&mut self.pieces);
+        self.pause = match pieces {
             0 => self.pause,
             1..TRIAL_PIECES => self.pause * GROWTH,
             _ => Duration::ZERO,
         }
         .clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
         self.paused_until = now + self.pause;
+        (pieces > 0).then_some(self.pause)
     }
 }
 

@@ -37,6 +37,8 @@ pub struct Quotas {
     /// Calls and other requests in progress, unread results, announcements, and the entries of
     /// `known` and `shared_import`.
     pub held_bytes: Quota,
+    /// The old entries that watches keep for clients that are behind.
+    watch_bytes: Quota,
 }
 
 /// A connection, and the process at its other end.
@@ -89,12 +91,18 @@ impl Quotas {
             messages: Quota::new("waiting messages", 4_096, 256),
             line_bytes: Quota::new("bytes of unfinished lines", bytes, bytes),
             held_bytes: Quota::new("bytes of messages and unread results", held, held),
+            watch_bytes: Quota::new("bytes of old entries in unread watches", held, held),
         }
     }
 
     /// Reserves the memory for a reply. Even the largest one gets through if there are no others.
     pub fn hold_reply(&self, client: Client, bytes: usize) -> Result<Option<Share>, ReplyError> {
         self.held_bytes.take_if_large(client, bytes.min(self.held_bytes.total / 3))
+    }
+
+    /// The same for the old entries in a connection's watches.
+    pub fn hold_watches(&self, client: Client, bytes: usize) -> Result<Option<Share>, ReplyError> {
+        self.watch_bytes.take_if_large(client, bytes.min(self.watch_bytes.total / 3))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The watches of one connection, whose memory counts while the client doesn't read.
+//! The watches of one connection, whose memory counts while the client is behind.
 
 use std::sync::{Arc, Weak};
 
@@ -9,10 +9,16 @@ use parking_lot::Mutex;
 pub struct Watches(Mutex<Vec<Weak<dyn Outdated>>>);
 
 trait Outdated: Send + Sync {
+    fn is_behind(&self) -> bool;
+
     fn bytes(&self) -> usize;
 }
 
 impl<E> Outdated for Watch<E> {
+    fn is_behind(&self) -> bool {
+        Watch::is_behind(self)
+    }
+
     fn bytes(&self) -> usize {
         self.outdated_bytes()
     }
@@ -26,6 +32,10 @@ impl Watches {
         all.retain(|watch| watch.strong_count() > 0);
         all.push(Arc::<Watch<E>>::downgrade(&watch));
         watch
+    }
+
+    pub fn is_any_behind(&self) -> bool {
+        self.0.lock().iter().filter_map(Weak::upgrade).any(|watch| watch.is_behind())
     }
 
     /// Returns the memory of the old entries that the watches keep for the client.

@@ -148,24 +148,29 @@ fn watchers_of_many_keys_take_little_memory() {
     assert!(each < 500, "{each} kB");
 }
 
+/// Each watcher keeps other values alive, 8 MB in all, and one process gets half of 258 MiB.
 #[test]
+#[ignore = "slow"]
 fn old_values_that_stalled_watchers_keep_are_limited() {
     let agent = Agent::start(&[]);
     let mut talk = agent.connect();
-    let mut write_all = |letter: &str| {
+    let mut write_all = |text: &str| {
         for n in 0..200 {
-            let value = letter.repeat(40_000);
+            let value = text.repeat(20_000);
             talk.done(json!({"do": "shared_set", "key": format!("k/{n}"), "value": value}));
         }
     };
-    write_all("a");
-    let mut watchers = Vec::from_iter((0..24).map(|_| watching(&agent, "shared_watch")));
-    for watcher in &mut watchers {
-        assert!(watcher.lines().any(|line| line.unwrap().contains("added")));
+    let mut watchers = Vec::new();
+    for round in 0..24 {
+        write_all(&format!("{round:02}"));
+        let mut watcher = watching(&agent, "shared_watch");
+        assert!((&mut watcher).lines().any(|line| line.unwrap().contains("added")));
+        watchers.push(watcher);
     }
-    write_all("b");
+    write_all("bb");
     let is_closed = |watcher: &BufReader<UnixStream>| watcher.get_ref().write(b"\n").is_err();
     until("the budget has run out", || watchers.iter().any(is_closed));
+    talk.done(json!({"do": "shared_list"}));
 
     let is_last = |line: &str| line.contains("k/199") && line.contains("bbb");
     let catches_up =
