@@ -59,7 +59,11 @@ fn peers_list_a_member_that_leaves_as_left() {
 #[test]
 fn a_node_without_peers_leaves_at_once() {
     let _others = with_others();
-    quick().start().unwrap().leave(LONG).unwrap();
+    // Waiting for an interval or for the timeout would take far too long.
+    let node = Node::builder().interval(10 * LONG).start().unwrap();
+    let begun = Instant::now();
+    node.leave(10 * LONG).unwrap();
+    assert!(begun.elapsed() < LONG);
 }
 
 /// Returns the names of the nodes' threads. The system cuts names after 15 bytes. Threads that

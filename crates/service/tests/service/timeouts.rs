@@ -175,15 +175,17 @@ fn a_slow_provider_gets_no_backoff() {
     finds(&caller, "fine:1");
     // Connect first, because a call that times out while connecting is not sent.
     caller.act::<Value>("fine:1").unwrap();
-    for n in 1..=4 {
+    // On a busy machine, a call can also time out before it is sent, and then gets no answer.
+    until("four calls have been answered too late", || {
         timed_out(&caller.act("slow:1,timeout$:50"), ms(50));
+        let unanswered = caller.stats().providers[0].unanswered;
         until("it is answered", || {
             gate.let_any_end();
-            refused(&caller.stats(), "late_response") == n
+            refused(&caller.stats(), "late_response") >= unanswered
         });
-        let stats = &caller.stats().providers[0];
-        assert_eq!((stats.backoff, stats.unanswered), (Duration::ZERO, n));
-    }
+        assert_eq!(caller.stats().providers[0].backoff, Duration::ZERO);
+        unanswered >= 4
+    });
     gate.open();
 }
 
