@@ -25,7 +25,7 @@ pub const SERVICE: &[Field<ServiceConfig>] = setting_fields! {
         "Accept only remote calls that match this pattern, such as role:api.";
     "fallback", PATTERNS => fallbacks,
         "Let the action with exactly this pattern take the calls of more specific patterns that \
-         have no provider.";
+         no provider takes.";
     "client", CLIENTS => clients,
         "Send matching calls to a service outside the cluster, such as a Seneca service.";
     "service.timeout", DURATION => timeout,
