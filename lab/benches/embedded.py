@@ -3,6 +3,7 @@
 
     lab/benches/embedded.py traffic     # about five minutes
     lab/benches/embedded.py failures    # about ten
+    lab/benches/embedded.py announced   # about one
 
 It needs an otherwise idle Linux machine and the packages grapevine-cluster and eclipse-zenoh. The
 members run in a new network namespace.
@@ -15,6 +16,7 @@ import signal
 import statistics
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from time import monotonic as now
@@ -32,6 +34,7 @@ CALLS = 3_000
 KILLS = 9
 # How long a member runs before it is killed.
 VICTIM_SECONDS = 20
+ANNOUNCED_SECONDS = 2
 PAYLOAD_BYTES = 100
 TIMEOUT_SECONDS = 30
 
@@ -74,6 +77,16 @@ class Grapevine:
 
     def call(self, text):
         return self.node.act("cmd:echo", {"text": text})["text"]
+
+
+class Announcer:
+    """A program that announces its key through the agent at $GRAPEVINE_CONTROL."""
+
+    def __init__(self, _index):
+        import grapevine
+
+        self.node = grapevine.attach()
+        self.node.announce("present", True)
 
 
 class Zenoh:
@@ -145,7 +158,7 @@ class Member:
 
     def __init__(self, name, index):
         self.memory_before = status("VmRSS")
-        self.system = SYSTEMS[name](index)
+        self.system = {**SYSTEMS, "Announcer": Announcer}[name](index)
         self.delays = []
         self.losses = []
 
@@ -205,7 +218,7 @@ class Remote:
 def main():
     if sys.argv[1:2] == ["--member"]:
         return answer_requests(Member(sys.argv[2], int(sys.argv[3])))
-    if sys.argv[1:] not in (["traffic"], ["failures"]):
+    if sys.argv[1:] not in (["traffic"], ["failures"], ["announced"]):
         sys.exit(__doc__)
     if "IN_NAMESPACE" not in os.environ:
         os.environ["IN_NAMESPACE"] = "1"
@@ -236,6 +249,8 @@ def measure(name, part):
         time.sleep(SETTLING_SECONDS)
         if part == "failures":
             return dict(failures(name, members))
+        if part == "announced":
+            return dict(announced(name, members))
         return dict([*idle_cost(members), *messages(members), *calls(members)])
     finally:
         for member in members:
@@ -281,6 +296,29 @@ def failures(name, members):
         time.sleep(VICTIM_SECONDS + sample / KILLS)
         times.append(time_to_notice(members, signal.SIGKILL))
     yield "A killed process is noticed after (ms)", number(statistics.median(times) * 1e3)
+
+
+def announced(name, members):
+    with tempfile.TemporaryDirectory() as folder:
+        agent = None
+        if name == "Grapevine":
+            name = "Announcer"
+            os.environ["GRAPEVINE_CONTROL"] = f"{folder}/control"
+            cli = os.path.join(os.path.dirname(sys.executable), "grapevine")
+            command = [cli, "agent", "--bind", "127.0.0.1:0", "--seed", address(0)]
+            agent = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+        try:
+            times = []
+            for _ in range(KILLS):
+                members.append(Remote(name, len(members)))
+                members[-1].ask("cpu")
+                time.sleep(ANNOUNCED_SECONDS)
+                times.append(time_to_notice(members, signal.SIGKILL))
+        finally:
+            if agent:
+                agent.kill()
+                agent.wait()
+    yield "A killed program's announcement is gone after (ms)", number(statistics.median(times) * 1e3)
 
 
 def time_to_notice(members, stop):
