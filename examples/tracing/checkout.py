@@ -25,8 +25,11 @@ def traced_act(node: grapevine.Node, pattern: str, message: dict[str, Any], **op
     """Works like `node.act`, but in a new span, which becomes the parent of the handler's span."""
     # If the call raises an exception, the span records it and gets the status ERROR.
     with tracer.start_as_current_span(pattern, kind=trace.SpanKind.CLIENT) as span:
-        custom = dict(options.pop("custom", None) or {})
-        propagate.inject(custom)
+        # A nested call inherits the keys of `custom` that it doesn't replace, and `inject` skips
+        # empty values. Without these two, it would pass on our caller's even if they were cleared.
+        headers = {"tracestate": "", "baggage": ""}
+        propagate.inject(headers)
+        custom = {**(options.pop("custom", None) or {}), **headers}
         try:
             return node.act(pattern, message, custom=custom, **options)
         except grapevine.Error as error:

@@ -25,10 +25,11 @@ const tracer = trace.getTracer('grapevine')
  */
 function tracedAct(node, pattern, message, options) {
   return tracer.startActiveSpan(pattern, { kind: SpanKind.CLIENT }, (span) => {
-    // A nested call inherits `custom`, where `traceparent` still names the span of our own caller.
-    // This replaces that key, and the other keys are still inherited.
-    const custom = { ...options?.custom }
-    propagation.inject(context.active(), custom)
+    // A nested call inherits the keys of `custom` that it doesn't replace, and `inject` skips empty
+    // values. Without these two, it would pass on our caller's even if they were cleared.
+    const headers = { tracestate: '', baggage: '' }
+    propagation.inject(context.active(), headers)
+    const custom = { ...options?.custom, ...headers }
     return runAndEnd(span, () => node.act(pattern, message, { ...options, custom }))
   })
 }

@@ -1,6 +1,7 @@
 """Runs examples/tracing, and checks the spans that its SDKs export. Start it with .ci/tracing."""
 
 import os
+import runpy
 import subprocess
 import sys
 import threading
@@ -10,6 +11,7 @@ from typing import NamedTuple
 
 import grapevine
 import pytest
+from opentelemetry import context, propagate
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
 
@@ -23,6 +25,13 @@ CHAIN = [
     ("shop", Span.SPAN_KIND_CLIENT, "cmd:price"),
     ("shop", Span.SPAN_KIND_SERVER, "cmd:price"),
 ]
+
+INCOMING = {
+    "traceparent": f"00-{'1' * 32}-{'2' * 16}-01",
+    "tracestate": "vendor=1",
+    "baggage": "card=1234",
+    "user": "anna",
+}
 
 
 class Exported(NamedTuple):
@@ -157,3 +166,45 @@ def test_a_call_without_a_valid_context_starts_a_trace(collector, shop, custom):
     shop.stop()
 
     chain_of(collector.exported, CHAIN[2:])
+
+
+@pytest.fixture(params=["node", "python"])
+def relay(request, env):
+    """A node that can call `cmd:relay`, which returns the `custom` that its nested call carries."""
+    with grapevine.Node(listen="127.0.0.1:0") as node:
+        node.serve("cmd:echo", lambda call: call.custom)
+        if request.param == "python":
+            serve_relay(node)
+            yield node
+            return
+        command = ["node", Path(__file__).with_name("relay.js"), node.addr]
+        env = {**env, "NODE_PATH": f"{env['NODE_PATH']}:{EXAMPLE / 'node_modules'}"}
+        with subprocess.Popen(command, env=env) as process:
+            try:
+                node.wait_for("cmd:relay", 60)
+                yield node
+            finally:
+                process.kill()
+
+
+def serve_relay(node):
+    """Does what relay.js does, with checkout.py's `traced_act`."""
+    traced_act = runpy.run_path(str(EXAMPLE / "checkout.py"))["traced_act"]
+
+    def handle(call):
+        parent = context.Context() if call.message["clear"] else propagate.extract(call.custom)
+        token = context.attach(parent)
+        try:
+            return traced_act(node, "cmd:echo", {})
+        finally:
+            context.detach(token)
+
+    node.serve("cmd:relay", handle)
+
+
+@pytest.mark.parametrize("clear", [False, True])
+def test_a_nested_call_carries_only_the_current_baggage_and_tracestate(relay, clear):
+    custom = relay.act("cmd:relay", {"clear": clear}, custom=INCOMING)
+    assert custom["user"] == "anna"
+    for key in "baggage", "tracestate":
+        assert custom[key] == ("" if clear else INCOMING[key])
