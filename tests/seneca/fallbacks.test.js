@@ -225,6 +225,39 @@ test('a fallback remains one under a hook that was added before the start', asyn
   assert.deepEqual((await node.services())[0].fallbacks, [SHOP])
 })
 
+// Each adds a fallback with the pattern `SHOP`.
+const general = (_, reply) => reply({ by: SHOP })
+const WAYS_TO_ADD = {
+  'a translation': (app) => app.translate('role:old', SHOP).add(fallback('role:old'), general),
+  'a translation that picks fields': (app) =>
+    app.translate('role:old', SHOP, ['item']).add(fallback('role:old'), general),
+  'a translation, in a plugin': (app) =>
+    app.translate('role:old', SHOP).use(function shop() {
+      this.add(fallback('role:old'), general)
+    }),
+  "a translation's own pattern": (app) =>
+    app.add('role:new', general).translate(fallback(SHOP), 'role:new'),
+  'a second pattern': (app) => app.add(SHOP, { fallback$: true }, general),
+  '`fix`': (app) => app.fix(SHOP).add({ fallback$: true }, general),
+  "`fix`'s own pattern": (app) => app.fix({ fallback$: true }).add(SHOP, general),
+  '`message`': (app) => app.message(fallback(SHOP), async () => ({ by: SHOP })),
+}
+
+for (const [way, addFallback] of Object.entries(WAYS_TO_ADD)) {
+  for (const when of ['before', 'after']) {
+    test(`\`fallback$\` works through ${way}, ${when} the start`, async (t) => {
+      const { attach, visit, control } = await cluster(t)
+      await visit(await attach(seneca(answering(SHOP))), PAY)
+      const app = await ready(seneca().use(require('seneca-promisify')))
+      const member = Gossip(app)
+      if (when === 'before') addFallback(app)
+      await member.start({ control, wait: 0 })
+      if (when === 'after') addFallback(app)
+      assert.equal(await outcome(act(await ready(app), PAY)), SHOP)
+    })
+  }
+}
+
 test('a pattern without a record never decides between two actions', async (t) => {
   const { attach, visit, records } = await cluster(t)
   const app = await attach(seneca())
