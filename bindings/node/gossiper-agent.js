@@ -11,6 +11,7 @@ const { refused } = require('./errors')
 const { LinkedMap } = require('./linked-map')
 const { findProgram } = require('./locate')
 const { Mirror } = require('./mirror')
+const { isDenied, notPermitted } = require('./permissions')
 const { argumentsOf, environment, normalize } = require('./settings')
 const { spawnAgent } = require('./transport')
 const { checkVariables, isDeclined } = require('./unread-variables')
@@ -150,7 +151,9 @@ class GossiperAgent {
 
   async #open() {
     const gossiper = this.#gossiper
-    const { address } = await lookup(gossiper.address)
+    const { address } = await lookup(gossiper.address).catch((error) => {
+      throw isDenied(error) ? notPermitted(`look up ${gossiper.address}`, '--allow-net') : error
+    })
     const settings = { ...DEFAULTS, ...normalize(this.#options.settings ?? {}) }
     settings.bind = peerName(address, gossiper.port)
     this.#firstSeeds ??= [...gossiper.seeds]

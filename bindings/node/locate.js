@@ -1,10 +1,12 @@
 'use strict'
 // Finds the binary, and the control socket of a running agent. See crates/cli/src/place.rs.
 
+const { once } = require('node:events')
 const fs = require('node:fs')
 const { connect, isIP } = require('node:net')
 const { tmpdir } = require('node:os')
 const { basename, dirname, join, resolve } = require('node:path')
+const { checkMayConnect, isDenied, notPermitted } = require('./permissions')
 const { reserveStandardStreams } = require('./standard-streams')
 
 const DEFAULT_PORT = 9000
@@ -47,6 +49,7 @@ async function runningControl(port) {
 
 /** The control socket that `grapevine members` would use, or undefined if there is no agent. */
 async function defaultControl() {
+  await checkMayConnect()
   const port = gossipPort()
   const own = await runningControl(port ?? DEFAULT_PORT)
   if (own || port !== undefined) return own
@@ -56,7 +59,13 @@ async function defaultControl() {
 
 /** Creates a private directory that can hold a control socket. */
 function makeFolder(prefix) {
-  return fs.mkdtempSync(join(temporaryFolder(`${prefix}XXXXXX/control.sock`), prefix))
+  const parent = temporaryFolder(`${prefix}XXXXXX/control.sock`)
+  try {
+    return fs.mkdtempSync(join(parent, prefix))
+  } catch (error) {
+    if (!isDenied(error)) throw error
+    throw notPermitted("create the agent's control socket", `--allow-fs-write=${parent}`)
+  }
 }
 
 /** TMPDIR, or /tmp if that is unwritable, a stranger's, or too long for this socket. */
@@ -124,13 +133,18 @@ function isPrivate(folder, forbidden = 0o077) {
   }
 }
 
-function isRunning(control) {
+async function isRunning(control) {
   reserveStandardStreams()
-  return new Promise((done) => {
-    const socket = connect(control, () => done(true))
-    socket.on('connect', () => socket.destroy())
-    socket.on('error', () => done(false))
-  })
+  const socket = connect(control)
+  try {
+    await once(socket, 'connect')
+    return true
+  } catch (error) {
+    // If we may not ask, a socket counts as running, and the attempt to use it names the flag.
+    return isDenied(error) && fs.existsSync(control)
+  } finally {
+    socket.destroy()
+  }
 }
 
 module.exports = {

@@ -8,6 +8,7 @@ const { PassThrough } = require('node:stream')
 const { GrapevineError, refused } = require('./errors')
 const { checkControl } = require('./locate')
 const { forwardLog } = require('./log')
+const { isDenied, mayNotConnect, notPermitted } = require('./permissions')
 const { reserveStandardStreams } = require('./standard-streams')
 
 // How much of the agent's recent log to keep, to explain why it exited.
@@ -149,6 +150,7 @@ function connectAgent(control) {
     if (syscall !== 'connect') return
     if (code === 'EACCES') message += '; its user can give your group access with --control-group'
     problem = refused('no_agent', `cannot reach a Grapevine agent: ${message}`, { cause: code })
+    if (isDenied({ code })) problem = mayNotConnect()
   })
   const ended = new Promise((resolve) => socket.on('close', () => resolve(problem)))
   const close = () => {
@@ -161,6 +163,7 @@ function connectAgent(control) {
 
 /** @type {(program: string, error: any) => Error} */
 function notStarted(program, error) {
+  if (isDenied(error)) return notPermitted('spawn an agent', '--allow-child-process')
   const text =
     error.code === 'ENOENT'
       ? `cannot find the binary ${program}; install it with ` +
