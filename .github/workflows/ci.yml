@@ -31,6 +31,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: .ci/readme
         shell: bash
+      - run: cargo build --locked -p grapevine-c
 
   stages:
     name: ${{ matrix.stage }}
@@ -77,8 +78,10 @@ jobs:
           - .ci/explore scenarios
           - .ci/laptop
           - .ci/oldest-dependencies
+          - .ci/packages
           - .ci/restricted
           - .ci/run macos
+          - .ci/seed-recipes
           - .ci/systems
           - cargo test --locked --release -p grapevine-lab --bin papers
     runs-on: ubuntu-latest
