@@ -26,8 +26,9 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
-      - run: rustup toolchain install stable --profile minimal
+      - uses: actions/checkout@v7
+      - run: .ci/install-rust
+        shell: bash
       - uses: Swatinem/rust-cache@v2
       - run: .ci/readme
         shell: bash
@@ -44,10 +45,11 @@ jobs:
     # The scripts install Debian's packages, and create network namespaces. A test that lacks IPv6
     # would be skipped, which fails the run.
     container:
-      image: rust:1.100-bookworm
+      image: rust:bookworm
       options: --privileged --init --sysctl net.ipv6.conf.all.disable_ipv6=0
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
+      - run: .ci/install-rust
       - uses: mamba-org/setup-micromamba@v3
       - uses: Swatinem/rust-cache@v2
         with:
@@ -59,7 +61,8 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
+      - run: .ci/install-rust
       - uses: Swatinem/rust-cache@v2
         with:
           workspaces: lab/fuzz
@@ -84,13 +87,16 @@ jobs:
           - .ci/seed-recipes
           - .ci/systems
           - cargo test --locked --release -p grapevine-lab --bin papers
+          # Users may build a clone with a later Rust.
+          - rustup default stable && .ci/readme
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
-      image: rust:1.100-bookworm
+      image: rust:bookworm
       options: --privileged --init --sysctl net.ipv6.conf.all.disable_ipv6=0
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
+      - run: .ci/install-rust
       - uses: mamba-org/setup-micromamba@v3
       - uses: Swatinem/rust-cache@v2
         with:

@@ -20,7 +20,8 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
+      - run: .ci/install-rust
       - uses: Swatinem/rust-cache@v2
         with:
           key: ${{ matrix.kind }}

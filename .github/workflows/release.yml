@@ -20,7 +20,6 @@ concurrency:
 
 env:
   REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
-  RUSTUP_TOOLCHAIN: stable
 
 jobs:
   binaries:
@@ -38,14 +37,14 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
-      - run: rustup toolchain install stable --profile minimal --target ${{ matrix.target }}
+      - uses: actions/checkout@v7
+      - run: .ci/install-rust --target ${{ matrix.target }}
       # What we publish is built from the sources alone.
       - uses: Swatinem/rust-cache@v2
         if: github.ref_type != 'tag'
         with:
           key: ${{ matrix.target }}
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           # The last version is the default.
           python-version: |
@@ -60,7 +59,7 @@ jobs:
       # The musl CLI is static, so it also runs on glibc systems.
       - run: packaging/build cli ${{ matrix.target }}
         if: ${{ !endsWith(matrix.target, 'gnu') }}
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with:
           name: binaries-${{ matrix.target }}
           path: target/dist
@@ -71,13 +70,13 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v5
-      - run: rustup toolchain install stable --profile minimal
-      - uses: actions/setup-python@v6
+      - uses: actions/checkout@v7
+      - run: .ci/install-rust
+      - uses: actions/setup-python@v7
         with: { python-version: "3.13" }
-      - uses: actions/setup-node@v6
+      - uses: actions/setup-node@v7
         with: { node-version: 26 }
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with: { pattern: binaries-*, merge-multiple: true, path: target/dist }
       - run: pip install -r packaging/requirements.txt
       - run: packaging/prepare "$REPOSITORY_URL" "$GITHUB_REF_NAME"
@@ -85,7 +84,7 @@ jobs:
       - run: packaging/build npm
       - run: packaging/build library
       - run: packaging/try library deb
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with: { name: packages, path: target/dist }
 
   try:
@@ -98,16 +97,16 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
-      - run: rustup toolchain install stable --profile minimal
-      - uses: actions/setup-python@v6
+      - uses: actions/checkout@v7
+      - run: .ci/install-rust
+      - uses: actions/setup-python@v7
         with:
           python-version: |
             3.14t
             3.13
-      - uses: actions/setup-node@v6
+      - uses: actions/setup-node@v7
         with: { node-version: 26 }
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with: { name: packages, path: target/dist }
       - run: packaging/try cli wheel npm sdist crates
       - run: PYTHON=python3.14t packaging/try wheel
@@ -117,7 +116,8 @@ jobs:
         if: runner.os == 'Linux'
         run: >-
           docker run --init --volume "$PWD:/source:ro" rust:alpine sh -c
-          'apk add bash musl-dev npm python3 && /source/packaging/try cli wheel npm crates'
+          'apk add bash musl-dev npm python3 && /source/.ci/install-rust &&
+          /source/packaging/try cli wheel npm crates'
 
   test:
     name: Run the test suites on ${{ matrix.os }}
@@ -133,11 +133,11 @@ jobs:
       image: rust:bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v5
-      - run: rustup toolchain install stable --profile minimal
-      - uses: actions/setup-node@v6
+      - uses: actions/checkout@v7
+      - run: .ci/install-rust
+      - uses: actions/setup-node@v7
         with: { node-version: 26 }
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with: { name: packages, path: target/dist }
       - run: packaging/test
 
@@ -152,13 +152,13 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - run: >-
           docker buildx build --load --file packaging/container/Dockerfile --tag grapevine
           --label "org.opencontainers.image.source=$REPOSITORY_URL" .
       - run: packaging/try image
       - run: docker save --output image.tar grapevine
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with:
           name: image-${{ matrix.arch }}
           path: image.tar
@@ -168,7 +168,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
       - uses: mamba-org/setup-micromamba@v3
       - run: .ci/book
       - uses: actions/upload-pages-artifact@v5
@@ -188,7 +188,7 @@ jobs:
       - name: Refuse a tag that anyone with write access could have pushed
         if: github.actor != github.repository_owner && !github.ref_protected
         run: echo "add the ruleset for tags that RELEASING.md describes" && exit 1
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with: { name: packages }
       - run: sha256sum -- * > SHA256SUMS
       - run: >-
@@ -203,8 +203,8 @@ jobs:
     runs-on: ubuntu-24.04
     environment: release
     steps:
-      - uses: actions/checkout@v5
-      - run: rustup toolchain install stable --profile minimal
+      - uses: actions/checkout@v7
+      - run: .ci/install-rust
       - run: packaging/prepare "$REPOSITORY_URL" "$GITHUB_REF_NAME"
       # The `try` job has verified the crates, and build scripts shouldn't see the token.
       - run: >-
@@ -220,7 +220,7 @@ jobs:
     environment: release
     permissions: { id-token: write }
     steps:
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with: { name: packages }
       - run: mkdir dist && mv grapevine_cluster-* dist
       - uses: pypa/gh-action-pypi-publish@release/v1
@@ -232,9 +232,9 @@ jobs:
     environment: release
     permissions: { id-token: write }
     steps:
-      - uses: actions/setup-node@v6
+      - uses: actions/setup-node@v7
         with: { node-version: 26 }
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with: { name: packages }
       - run: npm publish ./*.tgz
 
@@ -245,7 +245,7 @@ jobs:
     environment: release
     permissions: { packages: write }
     steps:
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with: { pattern: image-* }
       - run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
         env:

@@ -22,7 +22,7 @@
 #       --env GRAPEVINE_CLUSTER=shop-staging grapevine
 #
 # `--init` reaps any processes that GRAPEVINE_ON_EVENT commands leave behind.
-FROM rust:1-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo install --path crates/cli --profile small --locked --root /grapevine
