@@ -1,6 +1,7 @@
 //! Counts a call at its caller: once in the totals, and once for its pattern.
 
 use std::fmt;
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -108,6 +109,9 @@ impl Attempts {
         Attempts { runtime, begun: sync::now(), last: Mutex::default() }
     }
 }
+
+// `CallOptions` stays unwind safe. A panic can at most leave a call uncounted.
+impl RefUnwindSafe for Attempts {}
 
 impl fmt::Debug for Attempts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
