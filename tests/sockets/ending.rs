@@ -60,9 +60,9 @@ fn peers_list_a_member_that_leaves_as_left() {
 fn a_node_without_peers_leaves_at_once() {
     let _others = with_others();
     // Waiting for an interval or for the timeout would take far too long.
-    let node = Node::builder().interval(10 * LONG).start().unwrap();
+    let node = Node::builder().interval(2 * LONG).start().unwrap();
     let begun = Instant::now();
-    node.leave(10 * LONG).unwrap();
+    node.leave(2 * LONG).unwrap();
     assert!(begun.elapsed() < LONG);
 }
 
