@@ -3,7 +3,7 @@
 
     lab/benches/embedded.py traffic     # about five minutes
     lab/benches/embedded.py failures    # about ten
-    lab/benches/embedded.py announced   # about one
+    lab/benches/embedded.py announced   # about two
 
 It needs an otherwise idle Linux machine and the packages grapevine-cluster and eclipse-zenoh. The
 members run in a new network namespace.
