@@ -26,6 +26,8 @@ pub struct Outlet {
     watches: Arc<Watches>,
     held: Option<Share>,
     counted: Instant,
+    /// Whether the client has been behind ever since it was last `counted`.
+    was_behind: bool,
 }
 
 impl Outlet {
@@ -46,19 +48,27 @@ impl Outlet {
             watches: watches.clone(),
             held: None,
             counted: Instant::now(),
+            was_behind: false,
         }
     }
 
     /// Reserves the memory of the old entries in the client's watches, or disconnects it, which
     /// frees them.
     fn count_watches(&mut self) -> io::Result<()> {
-        let is_due = self.counted.elapsed() >= COUNT_PERIOD;
-        if self.held.is_some() && (is_due || !self.watches.is_any_behind()) {
+        if self.was_behind && !self.watches.is_any_behind() {
+            self.was_behind = false;
             self.held = None;
         }
+        let is_due = self.counted.elapsed() >= COUNT_PERIOD;
         let Some(socket) = self.socket.as_deref().filter(|_| is_due) else { return Ok(()) };
-        let bytes = if self.watches.is_any_behind() { self.watches.outdated_bytes() } else { 0 };
         self.counted = Instant::now();
+        // A burst puts any client behind for a moment.
+        if !self.was_behind {
+            self.was_behind = self.watches.is_any_behind();
+            return Ok(());
+        }
+        self.held = None;
+        let bytes = self.watches.outdated_bytes();
         let Ok(held) = self.agent.quotas.hold_watches(self.client, bytes) else {
             log_limited!(
                 target: module_path!(),
