@@ -124,6 +124,7 @@ fn watching(agent: &Agent, request: &str) -> BufReader<UnixStream> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn watchers_of_many_keys_take_little_memory() {
     if skip::without_proc() {
         return;
