@@ -135,6 +135,24 @@ impl Service {
         routes.absent()
     }
 
+    /// Like [`Service::absent`], but judges by an earlier result of [`Service::services`], so that a
+    /// pattern that comes or goes meanwhile is in one of the two lists. Not public API.
+    #[doc(hidden)]
+    pub fn absent_beside(&self, services: &[ServiceInfo]) -> Vec<Pattern> {
+        let runtime = self.runtime();
+        runtime.routes.read();
+        let is_listed =
+            |it: &Pattern| services.iter().any(|info| info.patterns.binary_search(it).is_ok());
+        let mut private = runtime.actions.patterns();
+        if runtime.advertised().is_some() {
+            private.retain(|it| !runtime.offered_as(it).contains(it));
+        }
+        let mut absent = runtime.directory.expected();
+        absent.retain(|it| !is_listed(it) && private.binary_search(it).is_err());
+        absent.sort();
+        absent
+    }
+
     /// Returns the patterns that are [retired](Service::retire), in sorted order.
     pub fn retired(&self) -> Vec<Pattern> {
         let routes = &self.runtime().routes;

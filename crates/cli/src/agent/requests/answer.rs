@@ -230,14 +230,9 @@ impl Query for Services {
     fn answer(self, agent: &Agent) -> Result<Reply, ReplyError> {
         let own = Some(agent.node.addr());
         let line = |info: ServiceInfo| ServiceLine { is_self: info.peer == own, info };
-        // A pattern may become absent or come back in between, and must be in one of the lists.
-        let mut absent = agent.service.absent();
-        let services: Vec<_> = agent.service.services().into_iter().map(line).collect();
-        absent.extend(agent.service.absent());
-        absent
-            .retain(|it| services.iter().all(|line| line.info.patterns.binary_search(it).is_err()));
-        absent.sort();
-        absent.dedup();
+        let services = agent.service.services();
+        let absent = agent.service.absent_beside(&services);
+        let services = services.into_iter().map(line).collect();
         if agent.service.is_closed() {
             return Err(grapevine_cluster::Error::Stopped.into());
         }

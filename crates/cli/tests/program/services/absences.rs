@@ -1,6 +1,6 @@
 //! Patterns that outlive their providers, fallbacks, and operators who retire patterns.
 
-use std::fs;
+use std::{fs, thread};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -39,6 +39,26 @@ fn pattern_of_a_disconnected_worker_is_absent_until_it_is_retired() {
         assert!(line_of(agent, DRY).contains("(retired)"));
         assert_eq!(result(&mut agent.connect(), DRY), json!(["general"]));
     }
+}
+
+/// A client with its own router would give the pattern's calls to a more general action.
+#[test]
+fn recorded_pattern_is_always_listed_as_offered_or_absent() {
+    let host = with_absent_pattern();
+    let mut worker = host.connect();
+    let mut reader = host.connect();
+    thread::scope(|scope| {
+        let changing = scope.spawn(|| {
+            for _ in 0..500 {
+                serve(&mut worker, DRY);
+                worker.done(json!({"do": "withdraw", "pattern": DRY}));
+            }
+        });
+        while !changing.is_finished() {
+            let listed = reader.done(json!({"do": "services"}));
+            assert!(listed.to_string().contains(DRY), "{listed}");
+        }
+    });
 }
 
 #[test]
