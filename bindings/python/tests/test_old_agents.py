@@ -47,6 +47,12 @@ def assert_refused(work: Callable[..., object], *args: object) -> None:
     assert refusal.value.code == "no_agent" and refusal.value.not_run
 
 
+def has_agent(node: Any) -> bool:
+    with contextlib.suppress(Error):
+        return bool(node.health())
+    return False
+
+
 def test_attach_fails_with_the_advice(agent: Any) -> None:
     path = f"{agent.control}-old"
     with old_agent(path) as requests:
@@ -76,5 +82,7 @@ def test_reconnect_sends_an_old_agent_nothing_and_recovers_after_its_upgrade(age
             assert_refused(node.health)
         assert set(requests) == {"health"}
         agent.start()
+        # The mock's last reply may still be on its way, and would fail the call.
+        until(lambda: has_agent(node))
         assert node.act("cmd:ping") == ["pong"]
         until(lambda: node.get("service/ping"))

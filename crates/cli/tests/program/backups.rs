@@ -9,10 +9,12 @@ use crate::harness::agent::free_address;
 use crate::harness::conversation::refusal;
 use crate::harness::{Agent, Ended, all_alive};
 
+/// Waits until the import has ended, unless the test is about the command's timeout.
 pub fn import(agent: &Agent, text: &str, options: &[&str]) -> Ended {
     let file = agent.folder.path().join("backup.json");
     fs::write(&file, text).unwrap();
-    agent.run(&[&["shared", "import", file.to_str().unwrap()], options].concat())
+    let patience: &[&str] = if options.contains(&"--timeout") { &[] } else { &["--timeout", "1h"] };
+    agent.run(&[&["shared", "import", file.to_str().unwrap()], patience, options].concat())
 }
 
 fn file_with(count: usize, value: &str) -> String {
