@@ -40,6 +40,8 @@ pub(super) struct Driver {
     routed_by: Option<Pattern>,
     /// This member's action for the latest decision.
     own: Option<Target>,
+    /// How many providers had a handler when the call last waited for a worker.
+    serving_at_wait: Option<usize>,
     tally: Tally,
 }
 
@@ -66,10 +68,7 @@ enum After {
         from: Option<Arc<Provider>>,
         reason: &'static str,
     },
-    /// `serving` providers had a handler before the wait.
-    Wait {
-        serving: usize,
-    },
+    Wait,
 }
 
 /// One try at one provider.
@@ -91,7 +90,15 @@ impl Driver {
     pub(super) fn new(request: Request) -> Driver {
         let history = History::default();
         let tally = Tally::default();
-        Driver { request, state: State::Joining, history, routed_by: None, own: None, tally }
+        Driver {
+            request,
+            state: State::Joining,
+            history,
+            routed_by: None,
+            own: None,
+            serving_at_wait: None,
+            tally,
+        }
     }
 
     /// Takes the first step and sends the request, if that takes no waiting. [`Driver::run`] has to
@@ -145,7 +152,8 @@ impl Driver {
             return self.give_up(decision);
         }
         let serving = decision.routes().map(Route::serving).sum();
-        if matches!(after, After::Wait { serving: before } if serving > before) {
+        // The worker may also return while the call is trying another provider.
+        if self.serving_at_wait.take_if(|before| serving > *before).is_some() {
             self.history.begin_rush(sync::now(), self.request.deadline);
         }
         if let Some(next) = self.next_try(&decision) {
@@ -181,7 +189,8 @@ impl Driver {
             return self.give_up(Decision::NoMatch);
         }
         self.history.begin_round();
-        State::Routing(After::Wait { serving })
+        self.serving_at_wait = Some(serving);
+        State::Routing(After::Wait)
     }
 
     fn send(&mut self, mut next: Try) -> State {

@@ -3,12 +3,14 @@
 use std::thread;
 use std::time::Duration;
 
+use crossbeam_channel::unbounded;
 use grapevine_service::{Failure, Inbox, Service};
 use serde_json::{Value, json};
 
 use crate::common::{ms, secs};
 use crate::harness::{
-    LONG, by, caller_and_provider, echo, finds_offers, first, join, server, until, with_others,
+    LONG, by, caller_and_provider, echo, finds, finds_offers, first, join, server, until,
+    with_others,
 };
 
 const GENERAL: &str = "cmd:tax";
@@ -170,6 +172,8 @@ fn calls_that_have_waited_are_answered_while_new_ones_are_refused() {
             let backlog = [(); 4].map(|()| scope.spawn(|| call(LONG)));
             // By the time that this one gives up, the others are waiting.
             call(secs(2)).unwrap_err();
+            // Otherwise, the new worker could still get it.
+            until("it has ended at the host", || !is_addressed || host.stats().request_errors > 0);
             let worker = start_worker(&host);
             until("all have tried", || worker.waiting() > 0 && host.stats().requests >= 4);
             assert_eq!(call(LONG).unwrap_err().code(), "overloaded");
@@ -181,6 +185,43 @@ fn calls_that_have_waited_are_answered_while_new_ones_are_refused() {
             }
         });
     }
+}
+
+#[test]
+fn call_has_waited_although_the_worker_returns_during_its_try_elsewhere() {
+    let _others = with_others();
+    let (caller, busy) = caller_and_provider(server());
+    let (tried, tries) = unbounded();
+    let (refuse, may_refuse) = unbounded::<()>();
+    let is_full = move |_: Value| {
+        let _ = tried.send(());
+        let _ = may_refuse.recv();
+        Err::<(), _>(Failure::new("overloaded", "full").not_run())
+    };
+    busy.add(GERMAN, is_full).unwrap();
+    let host = start_reloading_host(&caller, 1);
+    finds_offers(&caller, GERMAN, 2);
+    thread::scope(|scope| {
+        let call = scope.spawn(|| caller.call(GERMAN).timeout(LONG).send::<Value>().map(drop));
+        refuse.send(()).unwrap();
+        // The second try follows a wait.
+        for _ in 0..2 {
+            tries.recv_timeout(LONG).unwrap();
+        }
+        let worker = start_worker(&host);
+        host.call(GERMAN).to(host.node().addr()).tell().unwrap();
+        // Gossip keeps a member's changes in order.
+        echo(&host, "cmd:marker", "marker");
+        finds(&caller, "cmd:marker");
+        drop(refuse);
+        until("the full worker has refused it", || host.stats().request_errors > 0);
+        until("it tries again", || host.stats().request_errors > 1 || call.is_finished());
+        assert!(!call.is_finished(), "it has given up");
+        for _ in 0..2 {
+            answer_one(&worker);
+        }
+        assert_eq!(call.join().unwrap(), Ok(()));
+    });
 }
 
 #[test]
