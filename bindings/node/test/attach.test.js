@@ -4,7 +4,7 @@
 const assert = require('node:assert/strict')
 const { execFileSync } = require('node:child_process')
 const { describe, test } = require('node:test')
-const { PROGRAM, TIMEOUT_MS, attach, collect, defer, gate, start, startAgent, until } = require('./support')
+const { PROGRAM, TIMEOUT_MS, attach, collect, freeze, gate, start, startAgent, until } = require('./support')
 
 describe('an attached node', { concurrency: 4 }, () => {
   for (const signal of ['SIGKILL', 'SIGTERM']) {
@@ -100,15 +100,14 @@ describe('an attached node', { concurrency: 4 }, () => {
     const impatient = await attach(t, { control })
     const runs = []
     await node.serve('cmd:work', ({ n }) => void runs.push(n))
-    child.kill('SIGSTOP')
-    defer(t, () => child.kill('SIGCONT'))
+    const thaw = await freeze(t, { child })
     const call = (data) => node.act('cmd:work', data, { timeout: 100 }).catch((error) => error)
     // The second message fills the socket, so the third one never leaves this process.
     const calls = [call({ n: 1 }), call({ n: 2, text: 'x'.repeat(2_000_000) }), call({ n: 3 })]
     const outcomes = (await Promise.all(calls)).map(({ code, notRun }) => `${code} ${notRun}`)
     assert.deepEqual(outcomes, ['action_timeout false', 'action_timeout false', 'action_timeout true'])
     await assert.rejects(impatient.waitJoined({ timeout: 0 }), { code: 'no_agent' })
-    child.kill('SIGCONT')
+    thaw()
     await node.act('cmd:work', { n: 4 })
     await node.leave()
     assert.deepEqual(runs, [4])

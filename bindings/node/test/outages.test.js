@@ -6,14 +6,11 @@ const { execFile } = require('node:child_process')
 const { once } = require('node:events')
 const { join } = require('node:path')
 const { test } = require('node:test')
-const { PROGRAM, TIMEOUT_MS, attach, collect, defer, fakeAgent, folder, gate, start, startAgent, until } = require('./support')
+const { PROGRAM, TIMEOUT_MS, attach, collect, fakeAgent, folder, freeze, gate, start, startAgent, until } = require('./support')
 
 const OUTAGES = {
   killed: (t, { stop }) => stop(),
-  frozen: (t, { child }) => {
-    child.kill('SIGSTOP')
-    defer(t, () => child.kill('SIGCONT'))
-  },
+  frozen: freeze,
   'restarted without its peers': async (t, { stop, control }) => {
     await stop()
     await startAgent(t, { control, args: ['--seed=127.0.0.1:1'] })

@@ -1,5 +1,6 @@
 import os
 import pathlib
+import signal
 import socket
 import subprocess
 import sys
@@ -29,6 +30,12 @@ def until(condition):
         assert time.monotonic() < end, "the condition does not become true"
         time.sleep(0.01)
     return result
+
+
+def pause(process):
+    """Waits until every thread has stopped. The signal alone lets them get a little further."""
+    process.send_signal(signal.SIGSTOP)
+    os.waitpid(process.pid, os.WUNTRACED)
 
 
 def states(node):

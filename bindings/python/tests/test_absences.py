@@ -4,7 +4,7 @@ import asyncio
 import signal
 
 import pytest
-from conftest import LOCAL, LONG, code_of, free_address, until
+from conftest import LOCAL, LONG, code_of, free_address, pause, until
 from grapevine import Error, Node, attach
 
 DRY = "cmd:purge,dry:true"
@@ -112,7 +112,7 @@ def test_copy_of_the_shared_keys_does_not_deny_a_record(node, agent):
 @pytest.mark.usefixtures("offer")
 def test_paused_agent_does_not_retire_after_its_client_gave_up(node, agent):
     with attach(agent.control, 2) as impatient:
-        agent.process.send_signal(signal.SIGSTOP)
+        pause(agent.process)
         try:
             assert code_of(impatient.retire, DRY) == "no_agent"
         finally:

@@ -13,7 +13,7 @@ import threading
 import urllib.request
 
 import pytest
-from conftest import LONG, ROOT, code_of, free_address, free_port, resources, until
+from conftest import LONG, ROOT, code_of, free_address, free_port, pause, resources, until
 
 from grapevine import Error, attach
 
@@ -121,7 +121,7 @@ def test_process_that_sleeps_through_restarts_restores_only_its_latest_writes(ag
     """
     worker = program(source, agent.control)
     assert worker.stdout.readline() == "written\n"
-    worker.send_signal(signal.SIGSTOP)
+    pause(worker)
     for key in "before", "between":
         with attach(agent.control, LONG) as operator:
             operator[key] = "operator"
@@ -197,8 +197,7 @@ def test_burst_of_calls_shares_one_connection(agent, other):
 def test_call_ends_while_the_agent_is_stopped_and_does_not_start_late(agent, other):
     with attach(agent.control, LONG) as node, other.offer("cmd:work") as calls:
         assert node.wait_for("cmd:work", LONG)
-        agent.process.send_signal(signal.SIGSTOP)
-        os.waitpid(agent.process.pid, os.WUNTRACED)
+        pause(agent.process)
         # The second call fills the socket, so the third one never leaves this process.
         messages = [{}, {"text": "a" * 900_000}, {}]
         errors = []

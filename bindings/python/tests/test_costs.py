@@ -10,7 +10,7 @@ import threading
 from typing import Any
 
 import pytest
-from conftest import LONG, PROGRAM, code_of, resources, until
+from conftest import LONG, PROGRAM, code_of, pause, resources, until
 from grapevine import Call, Error, Node, attach
 
 
@@ -181,8 +181,7 @@ def test_deadline_holds_while_nobody_waits_for_the_call(agent: Any, other: Node)
     with attach(agent.control, LONG) as node:
         node.serve("cmd:work", lambda _: [])
         assert other.wait_for("cmd:work", LONG) and other.act("cmd:work") == []
-        agent.process.send_signal(signal.SIGSTOP)
-        os.waitpid(agent.process.pid, os.WUNTRACED)
+        pause(agent.process)
         pending = other.act_soon("cmd:work", timeout=0.3)
         until(lambda: other.stats()["service"]["call_errors"] == 1)
         agent.process.send_signal(signal.SIGCONT)

@@ -18,7 +18,7 @@ from functools import partial
 
 import grapevine
 import pytest
-from conftest import LONG, ROOT, code_of, free_address, until
+from conftest import LONG, ROOT, code_of, free_address, pause, until
 from grapevine import Error, Node, Removal, attach
 
 ROWS = json.loads((ROOT / "tests/front_ends.json").read_bytes())["conditions"]
@@ -274,8 +274,7 @@ def test_abandoned_write_does_not_start_when_the_agent_thaws(agent, patience, ti
     with attach(agent.control, LONG) as first:
         first.shared.set("k", "off", timeout=LONG)
     with attach(agent.control, patience) as node:
-        agent.process.send_signal(signal.SIGSTOP)
-        os.waitpid(agent.process.pid, os.WUNTRACED)
+        pause(agent.process)
         error = error_of(node.shared.set, "k", "on", timeout=timeout)
         assert error.code == "no_agent"
         assert ("nothing was written" if error.not_run else "may have been made") in error.text

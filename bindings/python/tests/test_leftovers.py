@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import gc
-import os
 import signal
 import socket
 import time
@@ -11,7 +10,7 @@ import weakref
 
 import pytest
 import uvloop
-from conftest import LOCAL, LONG, code_of, resources, until
+from conftest import LOCAL, LONG, code_of, pause, resources, until
 
 from grapevine import Error, Node, _waiting, attach
 
@@ -159,8 +158,7 @@ def test_wait_that_is_sent_again_keeps_its_deadline(agent):
 def test_key_whose_write_timed_out_returns_after_a_restart(agent):
     with attach(agent.control, LONG) as node:
         node["role"] = "old"
-        agent.process.send_signal(signal.SIGSTOP)
-        os.waitpid(agent.process.pid, os.WUNTRACED)
+        pause(agent.process)
         node._member.reply_time = 0.1
         assert code_of(node.set, "role", "new") == "no_agent"
         node._member.reply_time = LONG

@@ -1,12 +1,11 @@
 """Applications whose agent stays away, or that fork, flood or exit at a bad moment."""
 
 import asyncio
-import os
 import signal
 import time
 
 import pytest
-from conftest import LONG, code_of, free_address, until
+from conftest import LONG, code_of, free_address, pause, until
 
 from grapevine import Missed, Node, attach
 
@@ -16,8 +15,7 @@ def kill(agent):
 
 
 def freeze(agent):
-    agent.process.send_signal(signal.SIGSTOP)
-    os.waitpid(agent.process.pid, os.WUNTRACED)
+    pause(agent.process)
 
 
 def restart_without_peers(agent):

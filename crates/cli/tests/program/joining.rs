@@ -41,7 +41,7 @@ fn requests_about_the_cluster_wait_for_the_join_without_blocking_others() {
     let serve = ["--serve", "cmd:remote=echo [1]", "--serve", "cmd:both=echo [2]"];
     let about = ["--name", "web", "--set", "role=web", "--listen", "127.0.0.1:0"];
     let seed = Agent::start(&[&serve[..], &about].concat());
-    seed.process.signal(Signal::STOP);
+    seed.process.pause();
     let agent = Agent::join(&seed, &["--serve", "cmd:both=echo [3]"]);
     let mut talk = agent.connect();
     let requests = cluster_requests();
