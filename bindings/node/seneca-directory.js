@@ -171,12 +171,13 @@ class Directory {
     try {
       // `start` must not wait for the seeds, and events report the actions that arrive later.
       const listed = await agent.request('services', { partial: true })
-      const { services, absent = [], retired = [], joining = false } = listed
+      const { services, local = [], absent = [], retired = [], joining = false } = listed
       const { found } = await agent.request('find', { prefix: OBSERVED, partial: true })
       // A stopping agent no longer lists all actions, but their calls can wait for the next one.
       const { health, overdue } = await agent.request('health')
       if (health === 'leaving' || health === 'stopped') return
       const offered = services.flatMap((/** @type {Fields} */ service) => service.patterns)
+      offered.push(...local)
       const fallbacks = services.flatMap((/** @type {Fields} */ service) => service.fallbacks ?? [])
       this.#parseAll([...offered, ...absent, ...retired])
       const patternsOf = (/** @type {string[]} */ texts) =>

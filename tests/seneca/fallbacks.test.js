@@ -179,6 +179,34 @@ test('a record that arrives by itself takes effect', async (t) => {
   await until('it is refused', async () => (await outcome(act(app, PAY))) === 'act_not_found')
 })
 
+for (const [where, settings] of [
+  ['does not listen', []],
+  ['has another pin', ['--listen', '127.0.0.1:0', '--pin', 'role:db']],
+]) {
+  test(`a worker on an agent that ${where} gets its calls before a general local action`, async (t) => {
+    const control = join(folder, `fallbacks-${clusters++}`)
+    await startAgent('--control', control, ...settings)
+    const worker = await Gossip.attach({ control })
+    t.after(() => worker.close())
+    const serve = () => worker.serve(PAY, () => ({ by: PAY }))
+    const start = async (general) => {
+      const app = seneca(answering(general))
+      await Gossip(app).start({ control, wait: 0 })
+      return app
+    }
+    await serve()
+    const app = await start(SHOP)
+    assert.equal(await outcome(act(app, PAY)), PAY)
+    const lenient = await start(fallback(SHOP))
+    await worker.withdraw(PAY)
+    assert.equal((await fails(act(app, PAY), 'act_not_found')).absent, PAY)
+    assert.equal(await outcome(act(lenient, PAY)), SHOP)
+    await serve()
+    assert.equal(await outcome(act(app, PAY)), PAY)
+    await until('the fallback gives way', async () => (await outcome(act(lenient, PAY))) === PAY)
+  })
+}
+
 test('a restarted agent is told about local actions, priors and fallbacks again', async (t) => {
   const { attach, provide, records, restart, node } = await cluster(t)
   await provide(PAY, 'role:db', fallback('role:mail'))

@@ -42,7 +42,8 @@ pub enum ServiceEvent {
     /// left.
     #[serde(rename = "service_withdrawn")]
     Withdrawn(ServiceInfo),
-    /// A pattern may have become expected, or ceased to be. Not public API.
+    /// A pattern may have become expected or ceased to be, or its private action has come or gone.
+    /// Not public API.
     #[doc(hidden)]
     RoutesChanged,
     /// The subscriber fell behind and lost the oldest events. Call

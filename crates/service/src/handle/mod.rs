@@ -135,22 +135,17 @@ impl Service {
         routes.absent()
     }
 
-    /// Like [`Service::absent`], but judges by an earlier result of [`Service::services`], so that a
-    /// pattern that comes or goes meanwhile is in one of the two lists. Not public API.
+    /// Returns the recorded patterns that an earlier result of [`Service::services`] lacks: first
+    /// those with an action that only this member can call, and then the absent ones. So a pattern
+    /// that comes or goes meanwhile is in one of the three lists. Not public API.
     #[doc(hidden)]
-    pub fn absent_beside(&self, services: &[ServiceInfo]) -> Vec<Pattern> {
+    pub fn recorded_beside(&self, services: &[ServiceInfo]) -> (Vec<Pattern>, Vec<Pattern>) {
         let runtime = self.runtime();
         runtime.routes.read();
-        let is_listed =
-            |it: &Pattern| services.iter().any(|info| info.patterns.binary_search(it).is_ok());
-        let mut private = runtime.actions.patterns();
-        if runtime.advertised().is_some() {
-            private.retain(|it| !runtime.offered_as(it).contains(it));
-        }
-        let mut absent = runtime.directory.expected();
-        absent.retain(|it| !is_listed(it) && private.binary_search(it).is_err());
-        absent.sort();
-        absent
+        let mut unlisted = runtime.directory.expected();
+        unlisted.retain(|it| services.iter().all(|info| info.patterns.binary_search(it).is_err()));
+        unlisted.sort();
+        unlisted.into_iter().partition(|it| runtime.routes.is_private(it))
     }
 
     /// Returns the patterns that are [retired](Service::retire), in sorted order.

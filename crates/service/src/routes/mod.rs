@@ -217,6 +217,11 @@ impl Routes {
         });
     }
 
+    /// Whether this member has an action that others can't call by this pattern.
+    pub(crate) fn is_private(&self, pattern: &Pattern) -> bool {
+        self.state.lock().census.get(pattern).is_some_and(|(roles, _)| roles.own.is_private)
+    }
+
     pub(crate) fn is_retired(&self, pattern: &Pattern) -> bool {
         self.state.lock().is_retired(pattern)
     }

@@ -69,6 +69,12 @@ impl State {
         } else {
             self.new_fallbacks.remove(pattern);
         }
+        // No other event tells the clients with their own routers about such an action.
+        if roles.own.is_private != before.own.is_private
+            && self.expected(pattern) != Expected::default()
+        {
+            self.changed.insert(pattern.clone());
+        }
         self.census.set(pattern, roles, now);
         self.protect(pattern);
     }

@@ -231,12 +231,12 @@ impl Query for Services {
         let own = Some(agent.node.addr());
         let line = |info: ServiceInfo| ServiceLine { is_self: info.peer == own, info };
         let services = agent.service.services();
-        let absent = agent.service.absent_beside(&services);
+        let (local, absent) = agent.service.recorded_beside(&services);
         let services = services.into_iter().map(line).collect();
         if agent.service.is_closed() {
             return Err(grapevine_cluster::Error::Stopped.into());
         }
-        Ok(Reply::Services { services, absent, retired: agent.service.retired() })
+        Ok(Reply::Services { services, local, absent, retired: agent.service.retired() })
     }
 }
 
