@@ -177,15 +177,15 @@ class Directory {
       const { health, overdue } = await agent.request('health')
       if (health === 'leaving' || health === 'stopped') return
       const offered = services.flatMap((/** @type {Fields} */ service) => service.patterns)
-      offered.push(...local)
       const fallbacks = services.flatMap((/** @type {Fields} */ service) => service.fallbacks ?? [])
-      this.#parseAll([...offered, ...absent, ...retired])
+      this.#parseAll([...offered, ...local, ...absent, ...retired])
       const patternsOf = (/** @type {string[]} */ texts) =>
         texts.flatMap((text) => this.#parsed.get(text) ?? [])
       // Other processes that share a restarted agent may not have offered their actions yet.
       const isComplete = !joining && !this.#isInWaitPeriod
       const lists = {
         offered: patternsOf(offered),
+        unexposed: patternsOf(local),
         absent: patternsOf(absent),
         fallbacks: patternsOf(fallbacks),
         retired: patternsOf(retired),

@@ -45,6 +45,7 @@ async function outcome(row) {
   for (const { name } of patternsOf(own.filter((it) => is(it, 'fallback')))) routes.localFallbacks.add(name)
   const lists = {
     offered: patternsOf(others),
+    unexposed: [],
     absent: [...records, ...own_records, ...unrecorded].map(parse),
     fallbacks: patternsOf(others.filter((it) => is(it, 'fallback'))),
     retired: [],

@@ -207,6 +207,17 @@ for (const [where, settings] of [
   })
 }
 
+test('no prior or client leads to a worker that the pins keep from other members', async (t) => {
+  const { attach, node, records } = await cluster(t, '--pin', 'role:api')
+  await node.serve('cmd:erase', () => ({ by: 'the worker' }))
+  await attach(seneca(answering('')))
+  await until('it is recorded', async () => (await records()).includes('cmd:erase'))
+  const hook = await attach(seneca().add('role:api,cmd:erase', passOn), { pin: 'role:api' })
+  assert.equal(await outcome(act(hook, 'role:api,cmd:erase')), null)
+  const app = (await attach(seneca())).client({ type: 'grapevine', pin: 'cmd:erase' })
+  assert.equal(await outcome(act(await ready(app), 'cmd:erase')), 'act_not_found')
+})
+
 test('a restarted agent is told about local actions, priors and fallbacks again', async (t) => {
   const { attach, provide, records, restart, node } = await cluster(t)
   await provide(PAY, 'role:db', fallback('role:mail'))
