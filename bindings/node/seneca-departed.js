@@ -20,11 +20,11 @@ class Departed {
   #listed = new Map()
 
   /**
-   * Notes the patterns that are no longer `listed`, unless they are `retired`.
+   * Notes the patterns that are no longer `listed`, unless they are `closed` to calls.
    * @param {Pattern[]} listed
-   * @param {Pattern[]} retired
+   * @param {Pattern[]} closed
    */
-  update(listed, retired) {
+  update(listed, closed) {
     const now = performance.now()
     const before = this.#listed
     this.#listed = new Map()
@@ -33,7 +33,7 @@ class Departed {
     for (const [name, { pattern, since }] of before) {
       if (!this.#listed.has(name)) this.#patterns.set(name, { pattern, lifetime: now - since })
     }
-    for (const { name } of [...listed, ...retired]) this.#patterns.delete(name)
+    for (const { name } of [...listed, ...closed]) this.#patterns.delete(name)
     // The briefest go first, so that jobs can't push out a service.
     const byLifetime = [...this.#patterns].sort(([, one], [, two]) => two.lifetime - one.lifetime)
     this.#patterns = new Map(byLifetime.slice(0, MAX_PATTERNS))

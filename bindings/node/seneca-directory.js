@@ -178,6 +178,7 @@ class Directory {
       if (health === 'leaving' || health === 'stopped') return
       const offered = services.flatMap((/** @type {Fields} */ service) => service.patterns)
       const fallbacks = services.flatMap((/** @type {Fields} */ service) => service.fallbacks ?? [])
+      fallbacks.push(...(listed.local_fallbacks ?? []))
       this.#parseAll([...offered, ...local, ...absent, ...retired])
       const patternsOf = (/** @type {string[]} */ texts) =>
         texts.flatMap((text) => this.#parsed.get(text) ?? [])

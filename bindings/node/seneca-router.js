@@ -56,6 +56,9 @@ const NO_STORE =
 const NOT_CHECKED =
   'this message was checked with seneca.find(), as a gateway does, but would now run another ' +
   "action; send it again, and if that fails too, declare a client with that action's own pattern"
+const UNEXPOSED =
+  '; a client only finds that worker if other members can call it, so also give your agent ' +
+  '--listen, and a --pin for the worker if it has pins'
 // The message that a delegate was made for, after the application has checked it with `find`.
 const CHECKED = Symbol('checked')
 // The incoming call of a Seneca delegate, which the delegates of its nested messages inherit.
@@ -264,7 +267,16 @@ class Router {
       `the prior of ${hook.name} is the local action ${prior.name}, which would hide another ` +
       `member's ${remote.name}; call client({ type: 'grapevine', pin: '${remote.name}' }) ` +
       `just before you add ${hook.name}`
-    failOnError(Promise.reject(refused('invalid_message', text)), message)
+    failOnError(Promise.reject(this.#needsClient(remote, text)), message)
+  }
+
+  /**
+   * The error for a message that can only go to `remote` through a declared client.
+   * @param {Pattern} remote
+   * @param {string} text
+   */
+  #needsClient(remote, text) {
+    return refused('invalid_message', this.#routes.isUnexposed(remote) ? text + UNEXPOSED : text)
   }
 
   /**
@@ -331,8 +343,8 @@ class Router {
     for (const wrap of this.#member.wraps) {
       const pin = wrap.pins.find((it) => it.matches(msg) && it.isRelatedTo(remote))
       if (!pin || this.#internals.hasPassed(wrap, seneca)) continue
-      throw refused(
-        'invalid_message',
+      throw this.#needsClient(
+        remote,
         `this message for another member's ${remote.name} would skip wrap('${pin.name}'); call ` +
           `client({ type: 'grapevine', pin: '${pin.name}' }) and your other clients before the wrap`,
       )

@@ -213,9 +213,29 @@ test('no prior or client leads to a worker that the pins keep from other members
   await attach(seneca(answering('')))
   await until('it is recorded', async () => (await records()).includes('cmd:erase'))
   const hook = await attach(seneca().add('role:api,cmd:erase', passOn), { pin: 'role:api' })
-  assert.equal(await outcome(act(hook, 'role:api,cmd:erase')), null)
-  const app = (await attach(seneca())).client({ type: 'grapevine', pin: 'cmd:erase' })
-  assert.equal(await outcome(act(await ready(app), 'cmd:erase')), 'act_not_found')
+  const app = await ready((await attach(seneca())).client({ type: 'grapevine', pin: 'cmd:erase' }))
+  const unrelated = await attach(seneca(answering('kind:inner')))
+  const isHidden = async () =>
+    (await outcome(act(hook, 'role:api,cmd:erase'))) === null &&
+    (await outcome(act(app, 'cmd:erase'))) === 'act_not_found' &&
+    (await outcome(act(unrelated, 'kind:inner,cmd:erase'))) === 'kind:inner'
+  assert(await isHidden())
+  await node.withdraw('cmd:erase')
+  await until('it is absent', async () => (await outcome(act(hook, 'role:api,cmd:erase'))) !== null)
+  await node.serve('cmd:erase', () => ({ by: 'the worker' }))
+  await until('it is hidden again', isHidden)
+})
+
+test('a worker that other members cannot call is a fallback, and gets no call past a wrapper', async (t) => {
+  const { attach, node, records } = await cluster(t, '--pin', 'role:api')
+  await node.serve(PAY, () => ({ by: PAY }), { fallback: true })
+  await node.serve(CARD, () => ({ by: CARD }))
+  const app = await attach(seneca(answering(SHOP)))
+  await until('both are recorded', async () => (await records()).length === 2)
+  await node.withdraw(CARD)
+  await until('it stands in', async () => (await outcome(act(app, CARD))) === PAY)
+  app.wrap(SHOP, passOn)
+  assert.match((await fails(act(await ready(app), PAY), 'invalid_message')).message, /--pin for the worker/)
 })
 
 test('a restarted agent is told about local actions, priors and fallbacks again', async (t) => {

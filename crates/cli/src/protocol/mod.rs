@@ -230,6 +230,8 @@ pub enum Reply {
         #[serde(skip_serializing_if = "Vec::is_empty")]
         local: Vec<grapevine_service::Pattern>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
+        local_fallbacks: Vec<grapevine_service::Pattern>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
         absent: Vec<grapevine_service::Pattern>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         retired: Vec<grapevine_service::Pattern>,

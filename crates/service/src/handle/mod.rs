@@ -20,7 +20,7 @@ use crate::drains::Drained;
 use crate::error::ActError;
 use crate::message::IntoMessage;
 use crate::pattern::{IntoPattern, Pattern};
-use crate::routes::{ImportedRecords, Record, Routes, WRITE_TIMEOUT};
+use crate::routes::{ImportedRecords, Record, Routes, Unlisted, WRITE_TIMEOUT};
 use crate::routing::{self, Constraints};
 use crate::runtime::Runtime;
 use crate::seneca::Mode;
@@ -135,17 +135,13 @@ impl Service {
         routes.absent()
     }
 
-    /// Returns the recorded patterns that an earlier result of [`Service::services`] lacks: first
-    /// those with an action that only this member can call, and then the absent ones. So a pattern
-    /// that comes or goes meanwhile is in one of the three lists. Not public API.
+    /// Returns the recorded patterns that an earlier result of [`Service::services`] lacks, so that
+    /// one that comes or goes meanwhile is in either result. Not public API.
     #[doc(hidden)]
-    pub fn recorded_beside(&self, services: &[ServiceInfo]) -> (Vec<Pattern>, Vec<Pattern>) {
-        let runtime = self.runtime();
-        runtime.routes.read();
-        let mut unlisted = runtime.directory.expected();
-        unlisted.retain(|it| services.iter().all(|info| info.patterns.binary_search(it).is_err()));
-        unlisted.sort();
-        unlisted.into_iter().partition(|it| runtime.routes.is_private(it))
+    pub fn recorded_beside(&self, services: &[ServiceInfo]) -> Unlisted {
+        let routes = &self.runtime().routes;
+        routes.read();
+        routes.unlisted(|it| services.iter().any(|info| info.patterns.binary_search(it).is_ok()))
     }
 
     /// Returns the patterns that are [retired](Service::retire), in sorted order.

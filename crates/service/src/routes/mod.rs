@@ -72,6 +72,17 @@ pub(crate) enum Unreviewed {
     All,
 }
 
+/// The recorded patterns that nobody offers to the cluster, in sorted order. Not public API.
+#[derive(Debug)]
+pub struct Unlisted {
+    /// Those with an action on this member, which other members can't call.
+    pub local: Vec<Pattern>,
+    /// Those of `local` that are fallbacks.
+    pub local_fallbacks: Vec<Pattern>,
+    /// The rest.
+    pub absent: Vec<Pattern>,
+}
+
 /// What a client has for a pattern, without offering it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Private {
@@ -217,11 +228,6 @@ impl Routes {
         });
     }
 
-    /// Whether this member has an action that others can't call by this pattern.
-    pub(crate) fn is_private(&self, pattern: &Pattern) -> bool {
-        self.state.lock().census.get(pattern).is_some_and(|(roles, _)| roles.own.is_private)
-    }
-
     pub(crate) fn is_retired(&self, pattern: &Pattern) -> bool {
         self.state.lock().is_retired(pattern)
     }
@@ -239,6 +245,20 @@ impl Routes {
         absent.retain(|pattern| !state.census.has_provider(pattern));
         absent.sort();
         absent
+    }
+
+    /// Sorts out the patterns that are expected, but not listed.
+    pub(crate) fn unlisted(&self, is_listed: impl Fn(&Pattern) -> bool) -> Unlisted {
+        let mut patterns = self.directory.expected();
+        patterns.retain(|it| !is_listed(it));
+        patterns.sort();
+        let state = self.state.lock();
+        let own = |it: &Pattern| state.census.get(it).map(|(roles, _)| &roles.own);
+        let (local, absent): (Vec<_>, _) =
+            patterns.into_iter().partition(|it| own(it).is_some_and(|own| own.is_private));
+        let is_fallback = |it: &&Pattern| own(it).is_some_and(|own| own.kinds.has_fallback);
+        let local_fallbacks = local.iter().filter(is_fallback).cloned().collect();
+        Unlisted { local, local_fallbacks, absent }
     }
 
     /// Returns the best pattern for a message that this member has seen go, and that is wanted.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use grapevine_cluster::{Error, MemberFilter, Name, Node, PeerAddr, SetOptions};
 use grapevine_embed::{Filter, value_for};
-use grapevine_service::{self as service, ActError, Drained, ServiceInfo};
+use grapevine_service::{self as service, ActError, Drained, ServiceInfo, Unlisted};
 use serde::Deserialize;
 
 use crate::agent::requests::joining::{Query, WhileJoining, wait_time};
@@ -231,12 +231,18 @@ impl Query for Services {
         let own = Some(agent.node.addr());
         let line = |info: ServiceInfo| ServiceLine { is_self: info.peer == own, info };
         let services = agent.service.services();
-        let (local, absent) = agent.service.recorded_beside(&services);
+        let Unlisted { local, local_fallbacks, absent } = agent.service.recorded_beside(&services);
         let services = services.into_iter().map(line).collect();
         if agent.service.is_closed() {
             return Err(grapevine_cluster::Error::Stopped.into());
         }
-        Ok(Reply::Services { services, local, absent, retired: agent.service.retired() })
+        Ok(Reply::Services {
+            services,
+            local,
+            local_fallbacks,
+            absent,
+            retired: agent.service.retired(),
+        })
     }
 }
 
