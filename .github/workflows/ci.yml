@@ -39,7 +39,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [rust, system, bindings]
+        stage: [rust, system, bindings, variants]
     runs-on: ubuntu-latest
     timeout-minutes: 90
     # The scripts install Debian's packages, and create network namespaces. A test that lacks IPv6
