@@ -86,6 +86,29 @@ while len(os.listdir("/dev/fd")) > before + 4:
     subprocess.run([sys.executable, "-c", script, agent.control], check=True, timeout=2 * LONG)
 
 
+def test_exit_waits_until_threads_have_left_gevent(agent: Any) -> None:
+    script = f"""
+from gevent import monkey
+monkey.patch_all(thread=False)
+import atexit, gevent, os, sys, time
+from threading import current_thread
+handlers = []
+# This runs after Grapevine's own.
+atexit.register(lambda: os._exit(handlers[0].is_alive()))
+import grapevine
+grapevine._waiting.EXIT_PATIENCE = {LONG}
+destroy = gevent.hub.Hub.destroy
+def destroy_slowly(hub, **options):
+    time.sleep(0.5 if current_thread() in handlers else 0)
+    destroy(hub, **options)
+gevent.hub.Hub.destroy = destroy_slowly
+with grapevine.attach(sys.argv[1], {LONG}) as node:
+    node.serve("cmd:work", lambda _: [handlers.append(current_thread()), time.sleep(0.01)])
+    node.act("cmd:work")
+"""
+    subprocess.run([sys.executable, "-c", script, agent.control], check=True, timeout=2 * LONG)
+
+
 def test_handler_with_one_thread_keeps_it(node: Node) -> None:
     node.serve("cmd:other", lambda _: node.act("cmd:which"))
     node.serve("cmd:which", lambda _: [threading.get_ident()], threads=1)

@@ -72,7 +72,7 @@ class Log:
             names = [name for name in known if name.split(".")[0] == self._logger.name]
             level = min(logging.getLogger(name).getEffectiveLevel() for name in names)
             self._lines = _native.take_log(level)
-            start_thread(self._follow, self._lines)
+            start_thread(self._follow, self._lines, is_lasting=True)
 
     def flush(self) -> None:
         """Writes the messages so far, because the process may be about to exit."""
