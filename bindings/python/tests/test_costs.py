@@ -167,7 +167,13 @@ def test_patterns_of_a_worker_that_ends_are_absent(agent: Any, other: Node, endi
         until(lambda: other.act("role:a,n:2") == ["special"])
         getattr(node, ending)()
     pending = [other.act_soon(f"role:a,n:{number}") for number in range(3)]
-    assert {code_of(it.result, LONG) for it in pending} <= {"act_not_found", "withdrawn"}
+    codes = {code_of(it.result, LONG) for it in pending}
+    # `stop` doesn't wait for the agent, which passes calls on until it sees the connection close.
+    lost = {"connection_lost"} if ending == "stop" else set()
+    assert codes <= {"act_not_found", "withdrawn", *lost}
+    for number in range(3):
+        pattern = f"role:a,n:{number}"
+        until(lambda pattern=pattern: code_of(other.act, pattern) == "act_not_found")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
