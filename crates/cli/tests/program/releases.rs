@@ -32,6 +32,9 @@ const REMOVED_LIST: &str = include_str!("recorded/fe75a81b/shared-keys.removed.j
 const REPLIES: &str = include_str!("recorded/896a5bd9/data.jsonl");
 /// A backup of that directory's cluster. Most of its values have serde_json's reserved key.
 const RESERVED_KEY_BACKUP: &str = include_str!("recorded/896a5bd9/backup.json");
+/// The same two files for `264d17e3/data`. This backup has records, and two of them hide `{}`.
+const LATER_REPLIES: &str = include_str!("recorded/264d17e3/data.jsonl");
+const BACKUP_WITH_RECORDS: &str = include_str!("recorded/264d17e3/backup.json");
 const FALLBACK: &str = include_str!("recorded/896a5bd9/agent.toml");
 const KEYS: &str = include_str!("recorded/526234cc/keys");
 const WRITES: &str = include_str!("recorded/0.1.0.writes");
@@ -104,7 +107,8 @@ fn assert_restores_every_key(recorded: &str, recorded_ms: &str) {
 
 #[test]
 fn backup_restores_the_bytes_of_values_with_the_reserved_key() {
-    let (_, exported) = recorded_replies().find(|(it, _)| it["do"] == "shared_export").unwrap();
+    let (_, exported) =
+        recorded_replies(REPLIES).find(|(it, _)| it["do"] == "shared_export").unwrap();
     let key_and_bytes = |reply: &Value| -> Vec<Value> {
         let entries = reply["entries"].as_array().unwrap().iter();
         entries.map(|entry| json!([entry["key"], entry["msgpack"]])).collect()
@@ -121,13 +125,38 @@ fn backup_restores_the_bytes_of_values_with_the_reserved_key() {
     }
 }
 
-/// The host had saved `shared-keys.withheld`, but not yet the snapshot that follows it, which would
-/// have over 2 MB of tombstones.
+#[test]
+fn backup_restores_every_record() {
+    let recorded = json::parse(BACKUP_WITH_RECORDS).unwrap();
+    let agent = Agent::start(&[]);
+    let file = write_private(agent.folder.path(), "backup.json", BACKUP_WITH_RECORDS);
+    agent.run(&["shared", "import", &file]).done();
+    let restored = json::parse(agent.run(&["shared", "export"]).done()).unwrap();
+    assert_eq!(restored["records"], recorded["records"]);
+    let keys_and_values = |backup: &Value| -> Vec<Value> {
+        let entries = backup["entries"].as_array().unwrap().iter();
+        entries.map(|entry| json!([entry["key"], entry["value"]])).collect()
+    };
+    assert_eq!(keys_and_values(&restored), keys_and_values(&recorded));
+}
+
+/// The host had saved `shared-keys.withheld`, but not yet the snapshot that follows it.
 #[test]
 #[ignore = "slow"]
 fn data_directory_keeps_its_values_routes_and_withheld_keys() {
-    let recorded =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/program/recorded/896a5bd9/data");
+    assert_opens_whole("896a5bd9", REPLIES, 1);
+}
+
+/// The withheld values are only in their own file, and the table is full of tombstones.
+#[test]
+#[ignore = "slow"]
+fn data_directory_keeps_withholding_its_keys() {
+    assert_opens_whole("264d17e3", LATER_REPLIES, 3);
+}
+
+fn assert_opens_whole(release: &str, replies: &str, records: usize) {
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join(format!("tests/program/recorded/{release}/data"));
     let directory = TempDir::new().unwrap();
     for file in fs::read_dir(recorded).unwrap().map(Result::unwrap) {
         let copy = directory.path().join(file.file_name());
@@ -141,8 +170,8 @@ fn data_directory_keeps_its_values_routes_and_withheld_keys() {
         let options = ["--cluster", "shop", "--data-dir", path, "--bind", &bind, "--seed", &bind];
         let agent = Agent::start(&options);
         let mut talk = agent.connect();
-        for (request, mut expected) in recorded_replies() {
-            // Withheld keys kept that release from joining.
+        for (request, mut expected) in recorded_replies(replies) {
+            // Withheld keys kept 896a5bd9 from joining.
             expected.as_object_mut().unwrap().remove("joining");
             talk.send(format!("{request}\n"));
             let reply = json::parse(talk.raw_line()).unwrap();
@@ -157,7 +186,7 @@ fn data_directory_keeps_its_values_routes_and_withheld_keys() {
             }
         }
         let listed = agent.run(&["shared", "list", "grapevine/.routes/", "--json"]).done();
-        assert_eq!(json::parse(listed).unwrap()["records"].as_array().map(Vec::len), Some(1));
+        assert_eq!(json::parse(listed).unwrap()["records"].as_array().map(Vec::len), Some(records));
         assert_eq!(agent.terminate().status, Some(0));
         for (file, has_value) in [("shared-keys", false), ("shared-keys.withheld", true)] {
             let bytes = fs::read(directory.path().join(file)).unwrap();
@@ -337,8 +366,8 @@ fn record_of_writes_decides_about_every_key() {
     }
 }
 
-fn recorded_replies() -> impl Iterator<Item = (Value, Value)> {
-    let mut lines = REPLIES.lines().map(|line| json::parse(line).unwrap());
+fn recorded_replies(replies: &str) -> impl Iterator<Item = (Value, Value)> {
+    let mut lines = replies.lines().map(|line| json::parse(line).unwrap());
     std::iter::from_fn(move || lines.next().zip(lines.next()))
 }
 

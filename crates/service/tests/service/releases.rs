@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 use crate::common::secs;
 use crate::harness::{Client, Fake, LONG, Relay, finds, patient, until, with_others, without_keys};
 
-const ADVERTISEMENT: &[u8] = include_bytes!("../recorded/896a5bd9/advertisement.msgpack");
-const REQUESTS: &str = include_str!("../recorded/896a5bd9/requests.jsonl");
-const RESPONSES: &str = include_str!("../recorded/896a5bd9/responses.jsonl");
+const ADVERTISEMENT: &[u8] = include_bytes!("../recorded/264d17e3/advertisement.msgpack");
+const REQUESTS: &str = include_str!("../recorded/264d17e3/requests.jsonl");
+const RESPONSES: &str = include_str!("../recorded/264d17e3/responses.jsonl");
 
 #[test]
 fn provider_answers_the_recorded_requests() {

@@ -15,7 +15,7 @@ use grapevine_testkit::{Net, checked_sim, ms, secs, with};
 
 use super::vectors::vectors;
 
-const DATAGRAMS: &str = include_str!("recorded/896a5bd9-datagrams.txt");
+const DATAGRAMS: &str = include_str!("recorded/264d17e3-datagrams.txt");
 /// The files of a node whose latest changes were appended to its snapshot.
 const OLDEST_DIRECTORY: &str = include_str!("recorded/0.1.0.txt");
 
