@@ -3,8 +3,8 @@
 //! [`NODE`] and its counterpart in `grapevine-service` define every setting's name, syntax and help
 //! text. A test checks docs/reference/SETTINGS.md against them.
 
-use std::env::{self, VarError};
-use std::ffi::OsStr;
+mod variables;
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,34 +15,11 @@ use crate::config::{Config, DEFAULT_PORT, check_host, resolve, with_port};
 use crate::error::Error;
 use crate::leftovers::{leftover, leftover_in_path};
 use crate::redact::hide_keys;
-
-/// What the names of our environment variables start with.
-pub const PREFIX: &str = "GRAPEVINE_";
-
-/// Our variables that aren't settings of the libraries: the agent's options, and what it tells its
-/// commands. Any program may inherit them, so they are never taken for a misspelled setting.
-const OF_THE_AGENT: &[&str] = &[
-    "CALL",
-    "CONFIG",
-    "CONTROL",
-    "CONTROL_GROUP",
-    "DEFAULT_KEY_FILE",
-    "EVENT",
-    "EVENT_PEER",
-    "EVENT_PEER_NAME",
-    "HTTP",
-    "HTTP_TOKEN_FILE",
-    "JSON",
-    "LEAVE_TIMEOUT",
-    "LOG",
-    "LOG_SHARED_WRITES",
-    "ON_EVENT",
-    "PATTERN",
-    "SEED_COMMAND",
-    "SERVE",
-    "SERVE_JOBS",
-    "SERVE_TIMEOUT",
-];
+use variables::variable_of;
+pub use variables::{
+    Misspelling, PREFIX, asks_for_seeds, check_other_variables, check_spelling, is_empty_variable,
+    is_unused, read_variable,
+};
 
 /// The description of a setting.
 #[derive(Debug)]
@@ -192,17 +169,30 @@ impl Setting {
     }
 
     /// Whether to ignore a value, because variables are often set without one. That is an error if
-    /// it would turn a protection off.
+    /// it would turn a protection off, or select another cluster.
     pub fn is_blank(&self, text: &str) -> Result<bool, Error> {
-        if !text.trim().is_empty() {
+        let is_empty_list = self.name == "pin" && text.trim() == "[]";
+        if !text.trim().is_empty() && !is_empty_list {
             return Ok(false);
         }
         let problem = match self.name {
             "key_file" => "it is empty; give a path, or leave it out to run without encryption",
             "pin" => "it is empty; give a pattern, or leave it out to allow every action",
+            "data_dir" => "it is empty; give a directory, or leave it out to save nothing",
+            "cluster" => "it is empty; give a name, or leave it out to use the default name",
             _ => return Ok(true),
         };
         Err(self.invalid(problem))
+    }
+
+    /// Whether this value of the setting's variable is the same as having no variable.
+    pub fn counts_as_unset(&self, text: &str) -> bool {
+        match self.name {
+            "key_file" | "pin" => false,
+            // The first node of a cluster may be given an empty list.
+            "seed" => !asks_for_seeds(text.as_ref()),
+            _ => is_empty_variable(text.as_ref()),
+        }
     }
 
     /// The error for a bad value, which may be an encryption key in the wrong place.
@@ -223,76 +213,6 @@ impl<C> Field<C> {
     pub fn set(&self, config: &mut C, text: &str) -> Result<(), Error> {
         (self.parse)(config, text).map_err(|problem| self.setting.invalid(&problem))
     }
-}
-
-/// Reads a setting's environment variable.
-pub fn read_variable(setting: &'static str) -> Result<Option<String>, Error> {
-    let variable = variable_of(setting);
-    match env::var(&variable) {
-        Ok(text) => Ok(Some(text)),
-        Err(VarError::NotPresent) => Ok(None),
-        Err(_) => Err(Error::Config { setting, problem: format!("{variable} is not UTF-8") }),
-    }
-}
-
-/// Checks the variables that aren't among a builder's `known` settings. It refuses misspelled ones,
-/// and those that would leave a node without the seeds or the keys that they ask for.
-pub fn check_other_variables<'a>(known: impl Iterator<Item = &'a Setting>) -> Result<(), Error> {
-    let known: Vec<&'static str> = known.map(|setting| setting.name).collect();
-    for (variable, value) in env::vars_os() {
-        let variable = variable.to_string_lossy();
-        let Some(name) = variable.strip_prefix(PREFIX) else { continue };
-        let setting = match name {
-            "CONFIG" => "config",
-            "SEED_COMMAND" if !value.is_empty() => "seed_command",
-            _ => {
-                check_spelling(name, &value, &known)
-                    .map_err(|mistake| Error::config(mistake.setting, mistake.problem))?;
-                continue;
-            }
-        };
-        let problem = format!("only the agent reads {variable}; unset it, and use other variables");
-        return Err(Error::Config { setting, problem });
-    }
-    Ok(())
-}
-
-/// An unknown variable that was probably meant to change a setting.
-#[derive(Debug)]
-pub struct Misspelling<'a> {
-    pub setting: &'a str,
-    pub problem: String,
-}
-
-/// Refuses an unknown variable that seems to ask for encryption, or that resembles the variable of
-/// a `known` setting. `name` lacks the prefix.
-pub fn check_spelling<'a>(
-    name: &str,
-    value: &OsStr,
-    known: &[&'a str],
-) -> Result<(), Misspelling<'a>> {
-    if known.iter().any(|setting| suffix_of(setting) == name) || has_other_use(name) {
-        return Ok(());
-    }
-    if suggests_encryption(name) {
-        let problem = format!(
-            "unknown variable {PREFIX}{name}; unset it, and use {PREFIX}KEY_FILE for encryption"
-        );
-        return Err(Misspelling { setting: "key_file", problem });
-    }
-    // An empty variable counts as unset.
-    if value.is_empty() {
-        return Ok(());
-    }
-    let mut similar = known.to_vec();
-    similar.retain(|setting| resembles(name, &suffix_of(setting)));
-    let Some(&setting) = similar.first() else { return Ok(()) };
-    let suggestions: Vec<String> = similar.into_iter().map(variable_of).collect();
-    let problem = format!(
-        "unknown variable {PREFIX}{name}; did you mean {}? Rename it, or unset it",
-        suggestions.join(" or ")
-    );
-    Err(Misspelling { setting, problem })
 }
 
 /// The error for seeds that are all blank, with which a node would start a cluster of its own.
@@ -354,38 +274,6 @@ const ENTRIES: Syntax<Config> = Syntax {
     show: |_| None,
 };
 
-fn variable_of(setting: &str) -> String {
-    format!("{PREFIX}{}", suffix_of(setting))
-}
-
-fn suffix_of(setting: &str) -> String {
-    setting.replace('.', "_").to_ascii_uppercase()
-}
-
-/// Whether a variable belongs to the agent, to our tests or to Kubernetes.
-fn has_other_use(name: &str) -> bool {
-    let name = name.to_uppercase();
-    // For a service named `grapevine-tls`, Kubernetes sets `GRAPEVINE_TLS_SERVICE_HOST`,
-    // `GRAPEVINE_TLS_PORT`, `GRAPEVINE_TLS_PORT_443_TCP_ADDR` and so on.
-    let is_from_kubernetes =
-        name.ends_with("SERVICE_HOST") || name.split('_').any(|word| word == "PORT");
-    is_from_kubernetes || name.starts_with("TEST_") || OF_THE_AGENT.contains(&&*name)
-}
-
-fn suggests_encryption(name: &str) -> bool {
-    const HINTS: [&str; 8] = ["KEY", "CRYPT", "SECRET", "SECUR", "PSK", "TLS", "SSL", "PASS"];
-    let name = name.to_uppercase();
-    HINTS.iter().any(|hint| name.contains(hint)) || resembles(&name, "KEY_FILE")
-}
-
-/// Returns whether `name` is `known` with a typo, without its first words, or with `_FILE` added.
-fn resembles(name: &str, known: &str) -> bool {
-    let typos = if known.len() < 8 { 1 } else { 2 };
-    strsim::osa_distance(name, known) <= typos
-        || known.ends_with(&format!("_{name}"))
-        || name.strip_suffix("_FILE") == Some(known)
-}
-
 fn shown(value: &impl fmt::Display) -> Option<String> {
     Some(value.to_string())
 }
@@ -416,6 +304,9 @@ pub fn name(text: &str) -> Result<String, String> {
 
 /// Parses a path, like a [`name`].
 pub fn path(text: &str) -> Result<PathBuf, String> {
+    if text.trim().is_empty() {
+        return Err("it is empty; give a path, or leave it out".to_owned());
+    }
     leftover_in_path(text)
         .map_or_else(|| Ok(text.into()), |problem| Err(format!("{text:?} {problem}")))
 }

@@ -206,7 +206,7 @@ void gv_free(void *result);
  * Repeat a name to give it several values. See docs/reference/SETTINGS.md.
  *
  * It doesn't read these settings from the environment, so it fails if a GRAPEVINE_ variable asks for
- * a seed, key_file, data_dir or pin that you haven't passed. To go without a seed, data_dir or pin
+ * a seed, key_file, data_dir or pin that you haven't passed. To go without a seed or data_dir
  * anyway, give it the value "[]".
  */
 gv_node *gv_start(const char *const *settings);

@@ -5,7 +5,7 @@ const { Call } = require('./actions')
 const { OutgoingCall, describe } = require('./calls')
 const { currentCall } = require('./context')
 const { checkOptions, errorOf, milliseconds, refused, traced } = require('./errors')
-const { optionsIn } = require('./pattern')
+const { checkCallText, optionsIn } = require('./pattern')
 const { callJsonOf, patternJsonOf } = require('./values')
 
 const ALL_OPTIONS = ['timeout', 'signal', 'idempotent', 'custom', 'prior', 'context', 'detached']
@@ -68,6 +68,7 @@ class Caller {
  * @param {{ isPrior: boolean }} [options]
  */
 function contentOf(message, data, custom, options) {
+  checkCallText(message)
   try {
     const json = patternJsonOf(message, options)
     return {

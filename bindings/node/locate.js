@@ -3,9 +3,10 @@
 
 const { once } = require('node:events')
 const fs = require('node:fs')
-const { connect, isIP } = require('node:net')
+const { connect } = require('node:net')
 const { tmpdir } = require('node:os')
 const { basename, dirname, join, resolve } = require('node:path')
+const { refused } = require('./errors')
 const { checkMayConnect, isDenied, notPermitted } = require('./permissions')
 const { reserveStandardStreams } = require('./standard-streams')
 
@@ -26,8 +27,16 @@ function findProgram(program) {
 
 /** The socket from an option or $GRAPEVINE_CONTROL, as a path that survives a `chdir`. */
 function givenControl(control) {
-  const path = control || process.env.GRAPEVINE_CONTROL
-  return path ? resolve(path) : undefined
+  checkNotBlank(control)
+  const path = control ?? process.env.GRAPEVINE_CONTROL
+  return path?.trim() ? resolve(path) : undefined
+}
+
+/** A blank path comes from an unset variable, so the default socket isn't what was meant. */
+function checkNotBlank(control) {
+  if (control === undefined || control === null) return
+  if (typeof control !== 'string' || control.trim() === '')
+    throw refused('config', 'control is empty; give the path of a socket, or leave it out')
 }
 
 /** The control socket of this user's agent with this gossip port, or undefined if none runs. */
@@ -47,10 +56,9 @@ async function runningControl(port) {
   }
 }
 
-/** The control socket that `grapevine members` would use, or undefined if there is no agent. */
-async function defaultControl() {
+/** The socket that `grapevine members` would use, given `gossipPort()`, if there is an agent. */
+async function defaultControl(port) {
   await checkMayConnect()
-  const port = gossipPort()
   const own = await runningControl(port ?? DEFAULT_PORT)
   if (own || port !== undefined) return own
   // If this user can't access the directory, the connection error will say so.
@@ -78,13 +86,6 @@ function temporaryFolder(socket) {
   } catch {
     return '/tmp'
   }
-}
-
-function gossipPort() {
-  const { GRAPEVINE_BIND: bind, GRAPEVINE_LISTEN: listen } = process.env
-  const address = bind || listen || ''
-  const port = isIP(address) ? undefined : /:(\d+)$/.exec(address)?.[1]
-  return port && Number(port) + (bind ? 0 : 1)
 }
 
 /** Throws if another user could be standing in for the agent. Call it before every connection. */
@@ -149,6 +150,7 @@ async function isRunning(control) {
 
 module.exports = {
   checkControl,
+  checkNotBlank,
   defaultControl,
   findProgram,
   givenControl,

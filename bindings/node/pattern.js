@@ -23,6 +23,8 @@ const OPTION = /(?:timeout|idempotent)\$|\\u00[2-7]/
 const DECIMAL = /^[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d+)?$/
 const OTHER_RADIX = /^[+-]?0(x[\da-fA-F]+|o[0-7]+|b[01]+)$/
 const KEYWORDS = new Map(Object.entries({ '': null, null: null, true: true, false: false }))
+const BLANK =
+  'the text is blank; write a pattern like role:api,cmd:add, or {} to match every message'
 const INTEGER = /^(0|-?[1-9]\d*)$/
 
 /** Returns a pattern as an object of strings, and an `id` that is the same for equal patterns. */
@@ -48,6 +50,12 @@ function optionsIn(text) {
   return { timeout: isTime ? timeout$ : undefined, idempotent: idempotent$ === true }
 }
 
+/** Refuses blank text as a call's pattern, which the line protocol would read as `{}`. */
+function checkCallText(message) {
+  if (typeof message === 'string' && message.trim() === '')
+    throw refused('invalid_message', `invalid pattern: ${BLANK}`)
+}
+
 /** The `id` of a pattern in the agent's spelling, which may differ from the application's. */
 function idOf(text) {
   return idOfFields(Object.fromEntries(pairsOf(text).map(([key, word]) => [key, unquote(word)])))
@@ -67,6 +75,7 @@ function textOf(key, value) {
 }
 
 function writtenPairsOf(text) {
+  if (text.trim() === '') throw invalid(BLANK)
   const isJson = attempt(() => JSON.parse(text)) !== undefined
   return pairsOf(text).map(([key, word]) => [key, valueOf(key, word, isJson)])
 }
@@ -123,4 +132,4 @@ function unquote(word) {
   throw invalid('quoted text has an invalid escape or a control character')
 }
 
-module.exports = { idOf, optionsIn, parsePattern }
+module.exports = { checkCallText, idOf, optionsIn, parsePattern }

@@ -4,7 +4,8 @@
 const { rmSync } = require('node:fs')
 const { join, resolve } = require('node:path')
 const { checkOptions, milliseconds, refused, signalOf, traced } = require('./errors')
-const { defaultControl, findProgram, givenControl, makeFolder } = require('./locate')
+const { gossipPort } = require('./gossip-port')
+const { checkNotBlank, defaultControl, findProgram, givenControl, makeFolder } = require('./locate')
 const { Node } = require('./node')
 const { argumentsOf, checkNoMore, environment, findUnknown, normalize } = require('./settings')
 const { connectAgent, spawnAgent } = require('./transport')
@@ -29,6 +30,7 @@ async function start(options = {}, ...extra) {
   checkNoMore(extra)
   const { program, signal, control, capacity, ...settings } = normalize(options)
   signalOf({ signal })
+  checkNotBlank(control)
   return traced(async () => {
     try {
       checkVariables(settings)
@@ -74,13 +76,14 @@ async function attach(options = {}, ...extra) {
   checkOptions(options, ['control', 'timeout', 'required', 'capacity', 'signal'])
   const { signal, capacity, required: isRequired = true } = options
   const control = givenControl(options.control)
+  const port = control ? undefined : gossipPort()
   const timeout = milliseconds('timeout', options.timeout) ?? ATTACH_MS
   let path = control
   /** @type {InstanceType<typeof Node> | undefined} */
   let node = undefined
   const open = async () => {
     // Once attached, stay with this agent: another one may belong to another cluster.
-    if (!control && !node?.addr) path = await defaultControl()
+    if (!control && !node?.addr) path = await defaultControl(port)
     if (path) return connectAgent(path)
     throw refused(
       'no_agent',

@@ -38,12 +38,14 @@ const RULES = [
     // A configuration file may make the node listen.
     isMissing: (it) => [it.listen, it.listen_plain, it.config].some(isGiven) && !isGiven(it.pin),
     otherwise: 'allow every action',
-    acceptsNone: true,
+    acceptsNone: false,
   },
 ]
 const PREFIX = 'GRAPEVINE_'
 // Other settings, our tests' variables, and what Kubernetes sets for a service `grapevine-…`.
 const OTHER_USE = /^(DEFAULT_KEY_FILE|LIMITS_KEYS)$|^TEST_|SERVICE_HOST$|(^|_)PORT(_|$)/
+// These are one typo away from PIN, but are common names in their own right.
+const UNRELATED = ['BIN', 'PID']
 const SUGGESTS_ENCRYPTION = /KEY|CRYPT|SECRET|SECUR|PSK|TLS|SSL|PASS/
 
 /**
@@ -53,7 +55,7 @@ const SUGGESTS_ENCRYPTION = /KEY|CRYPT|SECRET|SECUR|PSK|TLS|SSL|PASS/
  */
 function checkVariables(settings, options = {}) {
   for (const [variable, value] of Object.entries(process.env)) {
-    const rule = value ? ruleFor(variable) : undefined
+    const rule = value?.trim() ? ruleFor(variable) : undefined
     if (!rule?.isMissing(settings)) continue
     const option = options[rule.setting] ?? rule.setting
     const orNone = rule.acceptsNone ? ` or pass \`${option}: []\`` : ''
@@ -73,7 +75,7 @@ function isDeclined(name, value) {
 }
 
 /**
- * The agent ignores a blank value.
+ * The agent ignores or refuses a blank value.
  * @param {unknown} value
  */
 function isGiven(value) {
@@ -86,7 +88,8 @@ function isGiven(value) {
  */
 function ruleFor(variable) {
   const name = variable.slice(PREFIX.length).toUpperCase()
-  if (!variable.startsWith(PREFIX) || OTHER_USE.test(name)) return undefined
+  if (!variable.startsWith(PREFIX) || OTHER_USE.test(name) || UNRELATED.includes(name))
+    return undefined
   const meant = SUGGESTS_ENCRYPTION.test(name) ? 'KEY_FILE' : name
   return RULES.find((rule) => resembles(meant, rule.setting.toUpperCase()))
 }

@@ -436,8 +436,9 @@ impl Builder {
     /// ```
     ///
     /// [`Builder::start`] fails if the name is unknown or the text can't be parsed, even if you
-    /// override it later. Blank text is ignored, but it is an error for `key_file`, and for `seed`
-    /// if there are no seeds yet. The agent's `set` isn't supported, so use [`Builder::initial`].
+    /// override it later. Blank text is ignored, but it is an error for `key_file`, `data_dir` and
+    /// `cluster`, and for `seed` if there are no seeds yet. The agent's `set` isn't supported, so
+    /// use [`Builder::initial`].
     #[must_use]
     pub fn setting(mut self, name: &str, text: &str) -> Self {
         #[cfg(feature = "encryption")]
@@ -468,7 +469,7 @@ impl Builder {
     /// later call to [`seed`](Builder::seed) adds to the list. A later call to
     /// [`limits`](Builder::limits) or [`detector`](Builder::detector) replaces all of its fields.
     ///
-    /// Empty variables count as unset. A service that runs on this node reads its own variables,
+    /// Blank variables count as unset. A service that runs on this node reads its own variables,
     /// such as `GRAPEVINE_PIN`, too. [`Builder::start`] fails if a variable asks something of the
     /// node that it can't do:
     ///
@@ -492,8 +493,7 @@ impl Builder {
         self.has_read_environment = true;
         for Field { setting, .. } in NODE {
             self = match settings::read_variable(setting.name) {
-                // As with the agent, the first node of a cluster may be given an empty list.
-                Ok(Some(text)) if text.is_empty() && setting.name == "seed" => self,
+                Ok(Some(text)) if setting.counts_as_unset(&text) => self,
                 Ok(Some(text)) => self.setting(setting.name, &text),
                 Ok(None) => self,
                 Err(error) => self.fail(error),

@@ -74,7 +74,7 @@ test('a Gossiper follows the same rules, and its presharedKey counts as a key', 
   const settings = { listen: '127.0.0.1:0' }
   for (const [name, remedy] of Object.entries({
     DATA_DIR: { settings: { ...settings, dataDir: [] } },
-    PINS: { settings: { ...settings, pin: [] } },
+    PINS: { settings: { ...settings, pin: 'role:api' } },
     KEY_FILE: { settings, presharedKey: 'correct horse battery staple' },
   })) {
     setVariable(t, `GRAPEVINE_${name}`, 'x')

@@ -56,7 +56,14 @@ fn directives(py: Python<'_>, pattern: &str) -> PyResult<Py<PyAny>> {
 #[pyfunction]
 fn canonical(pattern: &str) -> Option<String> {
     let parsed = guest::with_default_floats(|| pattern.parse::<grapevine_service::Pattern>());
-    Some(parsed.ok()?.to_string())
+    Some(parsed.ok()?.canonical().to_string())
+}
+
+/// Refuses blank text, which the line protocol would read as the catch-all.
+#[pyfunction]
+fn check_not_blank(pattern: &str) -> Result<()> {
+    Ok(grapevine_service::Pattern::check_not_blank(pattern)
+        .map_err(grapevine_cluster::Error::from)?)
 }
 
 /// `level` is a number from Python's `logging`.
@@ -75,8 +82,8 @@ fn take_log(level: i64) -> Result<Source> {
 }
 
 #[pyfunction]
-fn default_control() -> PathBuf {
-    grapevine_cli::find_control_socket()
+fn default_control() -> Result<PathBuf> {
+    grapevine_cli::find_control_socket().map_err(|problem| Problem::new("config", problem))
 }
 
 #[pyfunction]
@@ -110,8 +117,8 @@ mod _native {
     #[pymodule_export]
     use super::{
         Bell, Board, Completions, Descriptor, Member, Packed, Seat, Source, Task, Walk, canonical,
-        check_control, default_control, directives, main, real_time, reserve_standard_streams,
-        settings, take_log, untagged,
+        check_control, check_not_blank, default_control, directives, main, real_time,
+        reserve_standard_streams, settings, take_log, untagged,
     };
 
     #[pymodule_init]

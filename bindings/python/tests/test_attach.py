@@ -30,6 +30,13 @@ def test_variables_select_the_same_agent_as_in_the_cli(agent, monkeypatch):
     monkeypatch.chdir(folder)
     monkeypatch.setenv("XDG_RUNTIME_DIR", folder)
     for row in json.loads((ROOT / "tests/front_ends.json").read_bytes())["sockets"]:
+        if "unreadable" in row:
+            with monkeypatch.context() as patch:
+                for name, value in row["variables"].items():
+                    patch.setenv(name, value)
+                with pytest.raises(Error, match=row["unreadable"]):
+                    attach(required=False)
+            continue
         os.symlink(agent.control, row["socket"])
         with monkeypatch.context() as patch:
             for name, value in row["variables"].items():

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from conftest import LONG, ROOT, code_of
 
-from grapevine import Error, Node
+from grapevine import Error, Node, attach
 from grapevine._values import loads
 
 TABLE = json.loads((ROOT / "tests/front_ends.json").read_bytes())
@@ -24,6 +24,27 @@ def test_settings():
                 assert node["k"] == json.loads(row["value"]), row
         except Error as error:
             assert row["error"] in str(error), row
+
+
+@pytest.mark.parametrize("row", TABLE["empty_lists"], ids=json.dumps)
+def test_empty_lists(row):
+    for value in row["value"], tuple(row["value"]):
+        with pytest.raises(Error, match=f"{row['name']}.*is empty"):
+            Node(listen="127.0.0.1:0", **{row["name"]: value})
+
+
+def test_blank_control_is_not_the_default_agent():
+    for control in "", " ":
+        with pytest.raises(Error, match="control: it is empty"):
+            attach(control, required=False)
+
+
+def test_catch_all_is_written_with_braces(node):
+    for method in node.offer, node.retire, node.wait_for, node.act, node.act_all, node.tell_all:
+        with pytest.raises(Error, match="blank"):
+            method("")
+    node.serve("{}", lambda call: ["any"])
+    assert node.act("cmd:unknown", timeout=LONG) == ["any"]
 
 
 def prepare_variable(

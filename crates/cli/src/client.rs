@@ -92,7 +92,10 @@ impl<T: Into<Value>> From<T> for Field {
 impl Client {
     /// Connects to the agent with this control socket, or with the default one.
     pub fn connect(control: Option<&Path>) -> Result<Client, Failure> {
-        let path = control.map_or_else(place::find_control_socket, Path::to_owned);
+        let path = match control {
+            Some(path) => path.to_owned(),
+            None => place::find_control_socket().map_err(Failure::Usage)?,
+        };
         let stream = place::connect(&path).map_err(|error| cannot_connect(&path, &error))?;
         let failed = |error: io::Error| {
             let text = format!("cannot talk to the agent at {}: {error}", path.display());

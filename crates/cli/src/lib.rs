@@ -22,6 +22,7 @@ mod failure;
 mod input;
 mod lines;
 mod shell;
+mod gossip_port;
 mod place;
 mod table;
 mod protocol;
@@ -69,6 +70,10 @@ pub fn main(words: Vec<OsString>) -> u8 {
 }
 
 fn run(args: Args) -> Result<(), Failure> {
+    if args.uses_default_agent {
+        // Commands that wait for their agent would otherwise keep trying.
+        gossip_port::of_environment().map_err(Failure::Usage)?;
+    }
     match args.command {
         Command::Agent(_) => agent::run(),
         Command::Completions { shell } => {

@@ -2,15 +2,18 @@
 
 use std::fs::{self, DirBuilder, Metadata};
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use grapevine_cluster::DEFAULT_PORT;
+use grapevine_cluster::settings::is_empty_variable;
 use grapevine_cluster::support::find_planted;
 use rustix::fs::{Access, access};
 use rustix::process::{getegid, getgroups};
+
+use crate::gossip_port;
 
 /// The longest path of a Unix socket on macOS and the BSDs. Linux allows four bytes more.
 const MAX_PATH_BYTES: usize = 103;
@@ -36,15 +39,17 @@ pub fn default_control(port: Option<u16>) -> PathBuf {
 }
 
 /// Returns the control socket that a client uses unless it is given one.
-pub fn find_control_socket() -> PathBuf {
-    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-    if let Some(path) = variable("GRAPEVINE_CONTROL") {
-        return path.into();
+///
+/// # Errors
+/// Says which variable is unreadable, if that leaves it unclear which agent is meant.
+pub fn find_control_socket() -> Result<PathBuf, String> {
+    let given = std::env::var_os("GRAPEVINE_CONTROL").filter(|value| !is_empty_variable(value));
+    if let Some(path) = given {
+        return Ok(path.into());
     }
-    let text = |name| variable(name)?.into_string().ok();
-    let port = gossip_port(text("GRAPEVINE_BIND").as_deref(), text("GRAPEVINE_LISTEN").as_deref());
+    let port = gossip_port::of_environment()?;
     let path = running_control(port);
-    if port.is_none() { or_of_the_service(path, Path::new(SERVICE_CONTROL)) } else { path }
+    Ok(if port.is_none() { or_of_the_service(path, Path::new(SERVICE_CONTROL)) } else { path })
 }
 
 /// Connects to a control socket, unless another user could be standing in for the agent.
@@ -91,25 +96,6 @@ fn or_of_the_service(own: PathBuf, service: &Path) -> PathBuf {
     let is_running = service.parent().is_some_and(Path::exists);
     // An agent that was killed leaves its socket behind.
     if is_running && connect(&own).is_err() { service.to_owned() } else { own }
-}
-
-/// Returns the gossip port of an agent with these addresses. 0 stands for any free port, and `None`
-/// for the default.
-fn gossip_port(bind: Option<&str>, listen: Option<&str>) -> Option<u16> {
-    let port = |addr: &str| match addr.parse::<IpAddr>() {
-        Ok(_) => None,
-        Err(_) => addr.rsplit_once(':')?.1.parse().ok(),
-    };
-    match (bind, listen) {
-        (Some(bind), _) => port(bind),
-        (None, Some(listen)) => port_above(port(listen)?),
-        (None, None) => None,
-    }
-}
-
-/// The default gossip port of an agent that accepts calls on this port.
-pub fn port_above(port: u16) -> Option<u16> {
-    if port == 0 { Some(0) } else { port.checked_add(1) }
 }
 
 /// The default address for gossip.

@@ -51,7 +51,7 @@ impl Settings {
     ///
     /// If a `GRAPEVINE_` variable names or resembles `seed`, `key_file`, `data_dir` or, for a node
     /// that listens, `pin`, then [`start`](Settings::start) insists on that setting. To go without
-    /// `seed`, `data_dir` or `pin` anyway, set it to `[]`.
+    /// `seed` or `data_dir` anyway, set it to `[]`.
     pub fn for_application() -> Settings {
         Settings::with_variables(std::env::vars_os())
     }
@@ -61,9 +61,10 @@ impl Settings {
     }
 
     /// Changes a setting, or appends to it if it is a list. An empty `text` is ignored, because
-    /// environment variables are often set without a value. An empty `key_file` or `pin` is an
-    /// error, because it would turn a protection off. [`Settings::complete`] also refuses a list of
-    /// seeds with only blank entries, because the node would start a cluster of its own.
+    /// environment variables are often set without a value. An empty `key_file`, `pin`, `data_dir`
+    /// or `cluster` is an error, because it would turn a protection off or select another cluster.
+    /// [`Settings::complete`] also refuses a list of seeds with only blank entries, because the node
+    /// would start a cluster of its own.
     ///
     /// # Errors
     /// Returns [`Error::UnknownSetting`] if there is no such setting, or [`Error::Config`] if

@@ -10,12 +10,15 @@
 use std::ffi::{OsStr, OsString};
 
 use grapevine_cluster::keyring::KeyFile;
-use grapevine_cluster::settings::{NODE, PREFIX, check_spelling};
+use grapevine_cluster::settings::{NODE, PREFIX, check_spelling, is_empty_variable};
 use grapevine_cluster::{Config, Error};
 use grapevine_service::{SERVICE, ServiceConfig};
 
 /// How an application says that it goes without a setting on purpose.
 pub(crate) const NONE: &str = "[]";
+
+/// These are one typo away from `PIN`, but are common names in their own right.
+const UNRELATED: [&str; 2] = ["BIN", "PID"];
 
 /// The settings that the application has passed.
 pub(crate) struct Passed<'a> {
@@ -61,7 +64,7 @@ const RULES: [Rule; 4] = [
             listens && it.service.pins.is_empty()
         },
         otherwise: "allow every action",
-        accepts_none: true,
+        accepts_none: false,
     },
 ];
 
@@ -106,10 +109,13 @@ impl UnreadVariables {
 
 /// Finds the setting that a variable names, or that the agent would take it to be a misspelling of.
 fn rule_for(variable: &str, value: &OsStr) -> Option<&'static Rule> {
-    if value.is_empty() || !variable.starts_with(PREFIX) {
+    if is_empty_variable(value) || !variable.starts_with(PREFIX) {
         return None;
     }
     let variable = variable.to_ascii_uppercase();
+    if UNRELATED.contains(&&variable[PREFIX.len()..]) {
+        return None;
+    }
     let of_node = NODE.iter().map(|field| &field.setting);
     let mut known = of_node.chain(SERVICE.iter().map(|field| &field.setting));
     let setting = match known.find(|setting| setting.variable() == variable) {

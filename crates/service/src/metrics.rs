@@ -152,10 +152,8 @@ fn has_calls(stats: &PatternStats) -> bool {
     ended + stats.calls_in_progress + stats.requests_in_progress > 0
 }
 
-/// Prometheus drops an empty label, so the catch-all is `{}`.
 fn label_of(pattern: &Pattern) -> String {
-    let text = pattern.to_string();
-    label("pattern", printable(if text.is_empty() { "{}" } else { &text }))
+    label("pattern", printable(&pattern.to_string()))
 }
 
 fn totals(

@@ -66,6 +66,8 @@ class Agent:
     ) -> None:
         notice_fork()
         _warn_if_threads_stall()
+        if control is not None and not os.fspath(control).strip():
+            raise Error("config", "control: it is empty; give the path of a socket, or pass None")
         self._control = os.path.abspath(control or _native.default_control())
         check_access(self._control)
         self._is_searching = not control
@@ -89,7 +91,7 @@ class Agent:
     def locate(self) -> str:
         """Returns the control socket. An agent that starts late may use any default location."""
         if self._is_searching:
-            with contextlib.suppress(OSError):
+            with contextlib.suppress(OSError, Error):
                 self._control = os.path.abspath(_native.default_control())
         return self._control
 
@@ -250,11 +252,13 @@ class Agent:
         return feed
 
     def offer(self, pattern: str, has_handler: bool, fallback: bool) -> CallFeed:
+        _native.check_not_blank(pattern)
         notice_fork()
         self._refuse_from(Phase.DRAINING)
         return self._open(partial(CallFeed, self, pattern, fallback))
 
     def retire(self, pattern: str, timeout: int) -> Reply:
+        _native.check_not_blank(pattern)
         return self._submit_work(RetireRequest(pattern, timeout / 1000))
 
     def call(
@@ -314,6 +318,8 @@ class Agent:
             answer()
 
     def wait_for(self, pattern: str, timeout: int) -> Reply:
+        # The line protocol would read blank text as `{}`.
+        _native.directives(pattern)
         return self._wait(fields("wait_for", message=pattern), timeout)
 
     def wait_joined(self, timeout: int) -> Reply:

@@ -65,7 +65,8 @@ class CallFeed(Queue):
         self._bell: _native.Bell | None = None
         super().__init__()
         # As in the agent's calls. The agent says what is wrong with an invalid one.
-        self.pattern = _native.canonical(pattern) or pattern
+        canonical = _native.canonical(pattern)
+        self.pattern = pattern if canonical is None else canonical
         self.request = fields("serve", pattern=pattern, worker=agent.worker, fallback=fallback)
         # Whether a new connection has to repeat the request.
         self.is_confirmed = is_deferred

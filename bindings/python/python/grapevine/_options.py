@@ -21,7 +21,7 @@ class Settings(TypedDict, total=False):
     None selects a setting's default, except for `key_file` and `pin`, where it is an error.
 
     If a `GRAPEVINE_` variable asks for `seed`, `key_file`, `data_dir` or `pin`, you must pass that
-    setting. To go without `seed`, `data_dir` or `pin` anyway, pass `[]`.
+    setting. To go without `seed` or `data_dir` anyway, pass `[]`.
     """
 
     name: str | None

@@ -13,7 +13,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
 use grapevine_cluster::Value;
 use grapevine_cluster::keyring::KeyFile;
-use grapevine_cluster::settings::{read_variable, switch};
+use grapevine_cluster::settings::{asks_for_seeds, read_variable, switch};
 use grapevine_embed::entry_from_text;
 use grapevine_embed::settings::Settings;
 use grapevine_service::Pattern;
@@ -37,6 +37,8 @@ const MAX_FILE_TOKENS: usize = 1 << 22;
 const MERGED: [&str; 3] = ["set", "serve", "client"];
 /// Settings that are common names for keys, and that leave nothing unprotected if they are missed.
 const COMMON_KEYS: [&str; 3] = ["name", "zone", "fallback"];
+/// With an empty list or table, these would leave the agent open, or in another cluster.
+const NEVER_EMPTY: [&str; 4] = ["pin", "http_token_file", "cluster", "control"];
 /// The options that the file can't contain.
 const NOT_IN_FILE: [&str; 5] = ["config", "check", "stdio", "follow_parent", "key_from_stdin"];
 /// The options that can change while the agent runs.
@@ -130,6 +132,15 @@ impl Configuration {
                 return Err(Failure::Usage(format!("--{option}: it is empty; give it a value")));
             }
         }
+        for id in ["seed", "seed_command"] {
+            let has_entries = read_variable(id)?.is_some_and(|text| asks_for_seeds(text.as_ref()));
+            if has_entries && !is_given(&matches, id) {
+                return Err(Failure::Usage(format!(
+                    "GRAPEVINE_{}: every entry is blank; give it a value, or unset it",
+                    id.to_uppercase()
+                )));
+            }
+        }
         let args = AgentArgs::from_arg_matches(&matches).map_err(Failure::failed)?;
         let mut settings = args.settings.settings().map_err(|error| file.locate(error.into()))?;
         if settings.key_file.is_none() && !args.key_from_stdin {
@@ -221,7 +232,8 @@ fn merge(id: &'static str, given: &ArgMatches, file: &mut File) -> Result<Vec<Os
     let variable = read_variable(id)?.unwrap_or_default();
     let separator = Settings::all().find(|it| it.name == id).and_then(|it| it.separator());
     let values = variable.split(|sign| Some(sign) == separator);
-    let values: Vec<&str> = values.filter(|it| !it.is_empty() && is_free(&taken, it)).collect();
+    let values: Vec<&str> =
+        values.filter(|it| !it.trim().is_empty() && is_free(&taken, it)).collect();
     taken.extend(values.iter().filter_map(|text| pattern_of(id, text)));
 
     file.entries.retain(|entry| entry.id != id || is_free(&taken, &entry.text));
@@ -319,7 +331,7 @@ impl File {
                 {
                     return Err(self.at(line, "write this setting as `key_file = \"PATH\"`"));
                 }
-                value if ["pin", "http_token_file"].contains(&&*id) && is_empty(value) => {
+                value if NEVER_EMPTY.contains(&&*id) && is_empty(value) => {
                     return Err(self.at(line, &format!("`{id}` is empty; set it, or remove it")));
                 }
                 DeValue::Table(table) => self.add(&format!("{name}."), table, line_of, known)?,

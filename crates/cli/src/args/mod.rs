@@ -43,6 +43,9 @@ pub struct Args {
     /// Whether the command has `--json`.
     #[arg(skip)]
     pub json: bool,
+    /// Whether the command talks to an agent, and wasn't given its control socket.
+    #[arg(skip)]
+    pub uses_default_agent: bool,
 }
 
 /// The command-line arguments. Under Python, these differ from the process's own arguments.
@@ -66,7 +69,9 @@ impl Args {
         WORDS.get_or_init(|| move_options_after_command(&command, words));
         let matches = command.try_get_matches_from_mut(Args::words());
         let args = matches.and_then(|matches| {
-            Ok(Args { json: has_json(&matches), ..Args::from_arg_matches(&matches)? })
+            let json = has_json(&matches);
+            let uses_default_agent = uses_default_agent(&command, &matches);
+            Ok(Args { json, uses_default_agent, ..Args::from_arg_matches(&matches)? })
         });
         args.unwrap_or_else(|error| exit_with(&error.format(&mut command)))
     }
@@ -76,6 +81,20 @@ fn has_json(matches: &ArgMatches) -> bool {
     match matches.subcommand() {
         Some((_, subcommand)) => has_json(subcommand),
         None => matches!(matches.try_get_one("json"), Ok(Some(&true))),
+    }
+}
+
+fn uses_default_agent(command: &clap::Command, matches: &ArgMatches) -> bool {
+    let is_client = command.get_name() != "agent"
+        && command.get_arguments().any(|option| option.get_id() == "control");
+    if is_client && matches.contains_id("control") {
+        return false;
+    }
+    match matches.subcommand() {
+        Some((name, matches)) => {
+            command.find_subcommand(name).is_some_and(|it| uses_default_agent(it, matches))
+        }
+        None => is_client,
     }
 }
 

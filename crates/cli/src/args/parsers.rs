@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 
 use clap::Arg;
-use clap::builder::{PathBufValueParser, Resettable, TypedValueParser};
+use clap::builder::{OsStringValueParser, Resettable, TypedValueParser};
 use grapevine_cluster::settings;
 use log::LevelFilter;
 
 /// Checks a path like the library's settings, but also accepts one that isn't UTF-8.
 pub fn path() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(|path| settings::path(&path.to_string_lossy()).map(|_| path))
+    OsStringValueParser::new()
+        .try_map(|path| settings::path(&path.to_string_lossy()).map(|_| PathBuf::from(path)))
 }
 
 /// Drops the carriage returns of Windows lines, which the shell would take as part of a word.
@@ -68,6 +69,7 @@ pub fn key(text: &str) -> Result<String, &'static str> {
 /// Treats an empty environment variable as unset, because that is how Docker Compose passes
 /// variables that have no value.
 pub fn without_empty_variable(arg: Arg) -> Arg {
-    let is_empty = arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+    let value = arg.get_env().and_then(std::env::var_os);
+    let is_empty = value.is_some_and(|value| settings::is_empty_variable(&value));
     if is_empty { arg.env(Resettable::Reset) } else { arg }
 }

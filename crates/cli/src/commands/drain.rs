@@ -18,6 +18,7 @@ use crate::json_text::{self, Object};
 use crate::logging::note;
 use crate::plain::printable;
 use crate::protocol::SERVICE_PREFIX;
+use crate::protocol::services::spelled_out;
 
 /// How long the member has to withdraw its keys before they are reported as remaining.
 const WITHDRAWAL_TIME: Duration = Duration::from_secs(2);
@@ -160,7 +161,7 @@ impl Remains {
         ];
         for (title, items) in lists.into_iter().filter(|(_, items)| !items.is_empty()) {
             lines.push(title.to_owned());
-            lines.extend(items.iter().map(|item| format!("  {item}")));
+            lines.extend(items.iter().map(|item| format!("  {}", spelled_out(item))));
         }
         lines.push(RUNNING_CALLS.to_owned());
         lines.iter().map(|line| printable(line)).collect()

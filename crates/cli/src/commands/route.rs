@@ -7,6 +7,7 @@ use crate::client::{Client, refused};
 use crate::failure::Failure;
 use crate::json_text::Object;
 use crate::plain::printable;
+use crate::protocol::services::spelled_out;
 
 const MARKS: [&str; 4] = ["fallback", "vacant", "drained", "ejected"];
 
@@ -29,7 +30,7 @@ fn lines(reply: &Object) -> Vec<String> {
     }
     for other in reply.objects("others") {
         lines.push(String::new());
-        lines.push(format!("It doesn't go to {}.", text(&other, "pattern")));
+        lines.push(format!("It doesn't go to {}.", spelled_out(&text(&other, "pattern"))));
         lines.push(format!("  Providers: {}", providers(&other)));
         lines.push(format!("  Reason: {}", text(&other, "reason")));
     }
@@ -39,6 +40,7 @@ fn lines(reply: &Object) -> Vec<String> {
 fn fate(choice: Option<&Object>, goes: &str, fails: &str) -> String {
     let Some(choice) = choice else { return format!("{fails}, because no action takes it") };
     let pattern = text(choice, "pattern");
+    let pattern = spelled_out(&pattern);
     if !has_providers(choice) {
         format!("{fails}, because {pattern} is absent")
     } else if choice.get("as_fallback") == true {

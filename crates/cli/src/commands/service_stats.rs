@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{aligned, counters, heading};
 use crate::plain::{self, printable};
+use crate::protocol::services::spelled_out;
 use crate::table::Cell;
 
 /// The counters of the service, and tables of providers and patterns.
@@ -54,9 +55,8 @@ pub fn by_pattern<'a>(patterns: impl Iterator<Item = &'a Value>) -> Vec<String> 
     [vec![String::new()], aligned(&rows)].concat()
 }
 
-/// The catch-all's text is empty.
 pub fn shown_pattern(pattern: &str) -> String {
-    printable(if pattern.is_empty() { "{}" } else { pattern })
+    printable(spelled_out(pattern))
 }
 
 fn totals(stats: &Value, side: &str) -> [Cell; 3] {

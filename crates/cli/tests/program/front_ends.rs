@@ -70,7 +70,25 @@ fn variables_select_the_same_agent() {
         for (name, value) in row["variables"].as_object().unwrap() {
             command.env(name, value.as_str().unwrap());
         }
-        assert_eq!(Process::start(&mut command).end().done().trim(), row["socket"], "{row}");
+        let ended = Process::start(&mut command).end();
+        match row["unreadable"].as_str() {
+            Some(variable) => assert!(ended.misused().contains(variable), "{row}"),
+            None => assert_eq!(ended.done().trim(), row["socket"], "{row}"),
+        }
+    }
+}
+
+#[test]
+fn empty_lists_are_refused_in_a_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("agent.toml");
+    let table: Value = include_str!("../../../../tests/front_ends.json").parse().unwrap();
+    for row in table["empty_lists"].as_array().unwrap() {
+        let name = row["name"].as_str().unwrap();
+        std::fs::write(&file, format!("{name} = {}", row["value"])).unwrap();
+        let mut command = agent_command(&["--check", "--config", file.to_str().unwrap()]);
+        let error = Process::start(&mut command).end().misused();
+        assert!(error.contains(name) && error.contains("is empty"), "{row}: {error}");
     }
 }
 

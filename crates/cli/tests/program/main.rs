@@ -7,6 +7,7 @@ extern crate grapevine_watchdog;
 mod backups;
 mod bad_lines;
 mod bad_starts;
+mod blanks;
 mod checking;
 mod commands;
 mod data_dir;

@@ -104,7 +104,11 @@ fn variables_with_another_use_are_accepted() {
         "GRAPEVINE_KEYS_SERVICE_HOST",
         "GRAPEVINE_KEYS_PORT_443_TCP_PROTO",
     ];
-    let mut environment = harmless.map(|name| (name, "1")).to_vec();
+    let value = |name| match name {
+        "GRAPEVINE_PORT" | "GRAPEVINE_SEED_PORT" => "udp://10.0.0.1:9000",
+        _ => "1",
+    };
+    let mut environment = harmless.map(|name| (name, value(name))).to_vec();
     environment.push(("GRAPEVINE_SEEDS", ""));
     let log = start_in(&environment, &[]).terminate().err;
     assert!(!log.contains("unknown variable"), "{log}");

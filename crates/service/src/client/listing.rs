@@ -64,7 +64,7 @@ impl List {
     fn set(&mut self, pattern: &Pattern, is_listed: bool) -> Result<(), Error> {
         match self.0.binary_search_by(|(listed, _)| listed.cmp(pattern)) {
             Err(place) if is_listed => {
-                self.0.insert(place, (pattern.clone(), Value::encode(&pattern.to_string())?));
+                self.0.insert(place, (pattern.clone(), Value::encode(pattern)?));
             }
             Ok(place) if !is_listed => drop(self.0.remove(place)),
             _ => {}

@@ -45,8 +45,9 @@ const MAX_PARSED_VALUES: usize = 4 * MAX_PAIRS;
 /// 1,024 bytes.
 ///
 /// A pattern can contain up to 64 pairs, and each key and value can be up to 256 bytes long. As in
-/// Seneca, a pair is ignored if its key ends in `$`, but a key without a value is an error. An
-/// empty pattern matches every message.
+/// Seneca, a pair is ignored if its key ends in `$`, but a key without a value is an error. The
+/// catch-all `{}` matches every message. Blank text is an error, because it usually comes from an
+/// unset variable, but serde reads and writes the catch-all as an empty string.
 ///
 /// ```
 /// use grapevine_service::Pattern;
@@ -72,7 +73,34 @@ impl Pattern {
     /// Returns [`PatternError`] if the text is invalid or the pattern exceeds the size limits.
     #[doc(hidden)]
     pub fn from_typed(text: &str) -> Result<Pattern, PatternError> {
+        Pattern::check_not_blank(text)?;
         Pattern::of(&text::parse_typed(text).map_err(PatternError)?)
+    }
+
+    /// Refuses blank text, for callers that leave the parsing to an agent.
+    ///
+    /// # Errors
+    /// Returns [`PatternError`] if the text has nothing but white space.
+    #[doc(hidden)]
+    pub fn check_not_blank(text: &str) -> Result<(), PatternError> {
+        text::check_not_blank(text).map_err(PatternError)
+    }
+
+    /// The form for other members, stored keys and the line protocol. It differs from `Display`
+    /// only for the catch-all, which is empty.
+    #[doc(hidden)]
+    pub fn canonical(&self) -> impl fmt::Display + '_ {
+        fmt::from_fn(|f| {
+            let mut separator = "";
+            for (key, value) in self.pairs() {
+                f.write_str(separator)?;
+                text::write_key(f, key)?;
+                f.write_str(":")?;
+                text::write_value(f, value)?;
+                separator = ",";
+            }
+            Ok(())
+        })
     }
 
     /// Parses a pattern that a member has sent. Unlike an application, a member leaves out the
@@ -194,18 +222,10 @@ pub(crate) fn key_order(one: &str, other: &str) -> Ordering {
 }
 
 impl fmt::Display for Pattern {
-    /// Writes the canonical form, `cmd:add,role:api`: sorted by key, with quotes where the parser
-    /// needs them.
+    /// Writes a form that parses back, such as `cmd:add,role:api`: sorted by key, with quotes where
+    /// the parser needs them. The catch-all is `{}`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut separator = "";
-        for (key, value) in self.pairs() {
-            f.write_str(separator)?;
-            text::write_key(f, key)?;
-            f.write_str(":")?;
-            text::write_value(f, value)?;
-            separator = ",";
-        }
-        Ok(())
+        if self.0.is_empty() { f.write_str("{}") } else { self.canonical().fmt(f) }
     }
 }
 
@@ -225,7 +245,7 @@ impl FromStr for Pattern {
 
 impl Serialize for Pattern {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
+        serializer.collect_str(&self.canonical())
     }
 }
 
@@ -324,6 +344,7 @@ impl<T: Borrow<Value>> IntoPattern for (&str, T) {
 }
 
 fn parse(text: &str) -> Result<Map<String, Value>, PatternError> {
+    Pattern::check_not_blank(text)?;
     text::parse_at_most(text, MAX_PARSED_VALUES).map_err(PatternError)
 }
 

@@ -83,7 +83,7 @@ fn directives_are_left_out_but_other_keys_need_a_value() {
         pattern("b:1,c$d:2")
     );
     assert!("a:,b:1".into_pattern().is_err() && "b:null".into_pattern().is_err());
-    assert!(pattern("").matches(&Map::new()));
+    assert!(pattern("{}").matches(&Map::new()));
 }
 
 #[test]
@@ -156,8 +156,8 @@ fn a_pattern_is_within_those_that_match_all_its_messages() {
     for (inner, outer, expected) in [
         ("role:api,cmd:add", "role:api", true),
         ("cmd:add", "role:api", false),
-        ("", "role:api", false),
-        ("role:api", "", true),
+        ("{}", "role:api", false),
+        ("role:api", "{}", true),
         ("role:api", "role:a*", true),
         ("role:a*", "role:api", false),
         ("role:ab*", "role:a*", true),
@@ -167,6 +167,13 @@ fn a_pattern_is_within_those_that_match_all_its_messages() {
     ] {
         assert_eq!(pattern(inner).is_within(&pattern(outer)), expected, "{inner} within {outer}");
     }
+}
+
+#[test]
+fn catch_all_is_braces_as_text_and_empty_in_json() {
+    assert_eq!(pattern("{}").to_string(), "{}");
+    assert_eq!(serde_json::to_value(pattern("{}")).unwrap(), "");
+    assert_eq!(serde_json::from_value::<Pattern>("".into()).unwrap(), pattern("{}"));
 }
 
 #[test]

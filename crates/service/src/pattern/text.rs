@@ -21,41 +21,58 @@ pub(crate) const MAX_TEXT_BYTES: usize = 1 << 20;
 /// The maximum nesting of objects and lists.
 pub(crate) const MAX_DEPTH: usize = 64;
 
-/// Converts an object, with or without the outer braces, to one line of strict JSON. Empty text is
-/// an empty object, and a key without a value is null. Errors begin with their position in
-/// characters, counted from 1.
+/// What it means if a key has no value.
+#[derive(Clone, Copy, PartialEq)]
+enum NoValue {
+    Null,
+    /// In a call, null would match no wildcard, so a more general action would run.
+    Refused,
+}
+
+/// Refuses what an unset variable leaves of a pattern.
+pub(crate) fn check_not_blank(text: &str) -> Result<(), String> {
+    if text.trim().is_empty() {
+        let advice = "write a pattern like role:api,cmd:add, or {} to match every message";
+        return Err(format!("the text is blank; {advice}"));
+    }
+    Ok(())
+}
+
+/// Converts a call's pattern, with or without the outer braces, to one line of strict JSON. Errors
+/// begin with their position in characters, counted from 1.
 pub(crate) fn to_json(text: &str) -> Result<String, String> {
-    convert_at_most(text, usize::MAX)
+    check_not_blank(text)?;
+    convert_at_most(text, usize::MAX, NoValue::Refused)
 }
 
 /// Like [`to_json`], for an object on a command line, where `1.10` and `007` are text; see
 /// [`json::parse_typed`]. Strict JSON keeps its meaning.
 pub(crate) fn typed_to_json(text: &str) -> Result<String, String> {
-    if validate(text).is_ok() {
-        return to_json(text);
-    }
-    convert(text, usize::MAX, words::typed, |word| Ok(json::parse_typed(word)))
+    check_not_blank(text)?;
+    convert_typed(text, NoValue::Refused)
 }
 
 /// Parses what [`to_json`] accepts, but gives up after this many values, including nested ones.
+/// Empty text is an empty object, and a key without a value is null.
 pub(crate) fn parse_at_most(text: &str, values: usize) -> Result<Map<String, Value>, String> {
-    parsed(convert_at_most(text, values))
+    parsed(convert_at_most(text, values, NoValue::Null))
 }
 
 /// Like [`parse_at_most`], for a pattern that a member has written.
 pub(crate) fn parse_canonical(text: &str, values: usize) -> Result<Map<String, Value>, String> {
-    parse_at_most(text, values)
-        .or_else(|_| parsed(convert(text, values, words::canonical, words::like_seneca)))
+    parse_at_most(text, values).or_else(|_| {
+        parsed(convert(text, values, words::canonical, words::like_seneca, NoValue::Null))
+    })
 }
 
 /// Like [`parse_at_most`], but accepts a number however it is written.
 pub(crate) fn parse_like_seneca(text: &str, values: usize) -> Result<Map<String, Value>, String> {
-    parsed(convert(text, values, words::like_seneca, words::like_seneca))
+    parsed(convert(text, values, words::like_seneca, words::like_seneca, NoValue::Null))
 }
 
-/// Parses what [`typed_to_json`] accepts.
+/// Like [`parse_at_most`], but reads words as [`typed_to_json`] does.
 pub(crate) fn parse_typed(text: &str) -> Result<Map<String, Value>, String> {
-    parsed(typed_to_json(text))
+    parsed(convert_typed(text, NoValue::Null))
 }
 
 fn parsed(converted: Result<String, String>) -> Result<Map<String, Value>, String> {
@@ -66,12 +83,19 @@ fn is_strict(text: &str) -> bool {
     serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 
-fn convert_at_most(text: &str, values: usize) -> Result<String, String> {
+fn convert_typed(text: &str, no_value: NoValue) -> Result<String, String> {
+    if validate(text).is_ok() {
+        return convert_at_most(text, usize::MAX, no_value);
+    }
+    convert(text, usize::MAX, words::typed, |word| Ok(json::parse_typed(word)), no_value)
+}
+
+fn convert_at_most(text: &str, values: usize, no_value: NoValue) -> Result<String, String> {
     if !is_strict(text) {
-        return convert(text, values, words::exact, words::like_seneca);
+        return convert(text, values, words::exact, words::like_seneca, no_value);
     }
     // In strict JSON, `1.10` can only be a number.
-    let object = convert(text, values, words::like_seneca, words::like_seneca)?;
+    let object = convert(text, values, words::like_seneca, words::like_seneca, no_value)?;
     json::check_fields(text)?;
     Ok(object)
 }
@@ -81,10 +105,20 @@ fn convert(
     room: usize,
     read_word: ReadWord,
     read_option: ReadWord,
+    no_value: NoValue,
 ) -> Result<String, String> {
     let json = String::new();
-    let mut parser =
-        Parser { text, json, at: 0, depth: 0, room, read_word, read_option, is_in_option: false };
+    let mut parser = Parser {
+        text,
+        json,
+        at: 0,
+        depth: 0,
+        room,
+        read_word,
+        read_option,
+        is_in_option: false,
+        no_value,
+    };
     if text.len() > MAX_TEXT_BYTES {
         return parser
             .fail(format!("it is {} bytes long (the limit is {MAX_TEXT_BYTES})", text.len()));
@@ -164,6 +198,7 @@ struct Parser<'t> {
     /// Replaces `read_word` under a top-level key that ends in `$`.
     read_option: ReadWord,
     is_in_option: bool,
+    no_value: NoValue,
 }
 
 impl<'t> Parser<'t> {
@@ -197,6 +232,11 @@ impl<'t> Parser<'t> {
             self.write(&key.as_str().into());
             self.json.push(':');
             if matches!(self.peek(), None | Some(',' | '}')) {
+                if self.no_value == NoValue::Refused {
+                    let key = json::shown_key(&key);
+                    let advice = "give it one, or write null or \"\"";
+                    return self.fail(format!("the key {key} has no value; {advice}"));
+                }
                 self.write(&Value::Null);
             } else {
                 self.value()?;

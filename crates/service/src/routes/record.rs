@@ -111,8 +111,8 @@ impl Record {
 
     pub(super) fn key(&self) -> String {
         match &self.member {
-            Some(member) => key_for(&format!("{} on {member}", self.pattern)),
-            None => key_for(&self.pattern.to_string()),
+            Some(member) => key_for(&format!("{} on {member}", self.pattern.canonical())),
+            None => key_for(&self.pattern.canonical().to_string()),
         }
     }
 }

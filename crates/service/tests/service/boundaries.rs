@@ -81,7 +81,9 @@ fn a_general_handler_replaces_the_keys_of_its_pin() {
     let provider = first(server().pin("role:shop"));
     serve(&provider, &["role:db"]);
     let inner = provider.clone();
-    provider.add("", move |message: Value| Ok(inner.act::<Value>(("role:db", message))?)).unwrap();
+    provider
+        .add("{}", move |message: Value| Ok(inner.act::<Value>(("role:db", message))?))
+        .unwrap();
     let answer = Client::of(&provider).act("1", &json!({"role": "shop"}));
     assert_eq!(answer["res"]["by"], "role:db", "{answer}");
     provider.close();
@@ -155,7 +157,7 @@ fn no_request_reaches_an_action_outside_the_pins() {
     let _others = with_others();
     for pin in ["role:api", "role:a*", "cmd:*,role:api"] {
         let provider = first(server().pin(pin));
-        serve(&provider, &["", "cmd:erase", "cmd:erase,role:*", "a:1", pin]);
+        serve(&provider, &["{}", "cmd:erase", "cmd:erase,role:*", "a:1", pin]);
         let message = json!({"role": "api", "cmd": "erase", "a": 1});
         let mut client = Client::of(&provider);
         assert_eq!(client.act("plain", &message)["res"]["by"], pin);

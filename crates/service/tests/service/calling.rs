@@ -134,7 +134,7 @@ fn messages_find_their_action_by_senecas_rules() {
         ("a:2", ""),
         ("x:foo", "x:*"),
         ("x:1", "x:1"),
-        ("x:", ""),
+        ("x:null", ""),
         ("y:abc", "y:ab*"),
         ("y:zz", ""),
         ("x:foo,a:1", "a:1"),

@@ -10,6 +10,7 @@ use serde::Deserialize;
 use crate::agent::running::Agent;
 use crate::agent::state::resume::SETTLE_TIME;
 use crate::json_text;
+use crate::protocol::services::spelled_out;
 use crate::protocol::{Fields, RESTORE_TIME, Reply, ReplyError, bad_fields, fields_of};
 
 /// The minimum pause before retrying a call whose action wasn't found.
@@ -195,7 +196,7 @@ pub fn take_message(request: &str, fields: &mut Fields<'_>) -> Result<CallMessag
         message.ok_or_else(|| bad_fields(request, &serde::de::Error::missing_field("message")))?;
     let data = fields.remove("data").filter(|data| *data != "null");
     let pattern = json_text::string(message);
-    Ok(service::message(pattern.as_deref().unwrap_or(message), data)?)
+    Ok(service::message(pattern.as_deref().map_or(message, spelled_out), data)?)
 }
 
 /// Keeps a handler from waiting for the next agent while this one is waiting for the handler.

@@ -14,6 +14,7 @@ use serde_json::value::RawValue;
 use crate::agent::requests::waits::{MAX_WAIT, Outcome};
 use crate::agent::running::Agent;
 use crate::lines::Writer;
+use crate::protocol::services::spelled_out;
 use crate::protocol::{EventLine, Reply, ReplyError, line};
 
 /// How many calls per pattern can wait for one client, by default and at most.
@@ -49,7 +50,7 @@ pub struct Private {
 
 /// Parses a pattern by the rules for applications, which are stricter than those for members.
 fn written_pattern<'de, D: serde::Deserializer<'de>>(reader: D) -> Result<Pattern, D::Error> {
-    String::deserialize(reader)?.parse().map_err(serde::de::Error::custom)
+    spelled_out(&String::deserialize(reader)?).parse().map_err(serde::de::Error::custom)
 }
 
 #[derive(Deserialize)]

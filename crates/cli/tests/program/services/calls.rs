@@ -283,7 +283,7 @@ fn act_prints_the_result() {
             &["act", "cmd:echo", "{\"z\":[1,{\"y\":null}],\"cmd\":\"echo\"}"],
             "{\"z\":[1,{\"y\":null}],\"cmd\":\"echo\"}",
         ),
-        (&["act", "", "{\"cmd\":\"echo\"}"], "{\"cmd\":\"echo\"}"),
+        (&["act", "{}", "{\"cmd\":\"echo\"}"], "{\"cmd\":\"echo\"}"),
         (&["act", "{\"cmd\":\"echo\"}"], "{\"cmd\":\"echo\"}"),
         (&["act", "cmd:none"], "null"),
         (&["act", "cmd:slow", "--timeout", "20s", "--idempotent", "--shard", "key"], "[]"),
@@ -355,12 +355,12 @@ fn special_names_of_serde_json_are_unchanged_or_refused() {
     let wanted = "invalid message: the key $serde_json::private::RawValue is reserved";
     let error = refusal("invalid_message", &talk.reply());
     assert!(error.starts_with(wanted), "{error}");
-    let error = server.run(&["act", "", &raw]).misused();
+    let error = server.run(&["act", "{}", &raw]).misused();
     assert!(error.starts_with(wanted), "{error}");
     let message = message("Number");
     talk.send(request(&message));
     assert_eq!(talk.raw_line(), format!("{{\"id\":1,\"ok\":true,\"result\":{message}}}\n"));
-    assert_eq!(server.run(&["act", "", &message]).done(), format!("{message}\n"));
+    assert_eq!(server.run(&["act", "{}", &message]).done(), format!("{message}\n"));
 }
 
 /// By default, the agent gives a call 22 seconds.

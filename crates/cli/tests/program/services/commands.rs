@@ -280,7 +280,7 @@ fn concurrent_commands_are_limited() {
 #[test]
 fn commands_can_contain_any_characters() {
     let commands =
-        ["cmd:\"a=b\"=X='=;=' && echo \"[\\\"$X\\\"]\"", "=echo '[\"everything else\"]'"];
+        ["cmd:\"a=b\"=X='=;=' && echo \"[\\\"$X\\\"]\"", "{}=echo '[\"everything else\"]'"];
     let server = serving(&commands, &[]);
     let mut talk = server.connect();
     assert_eq!(result(&mut talk, json!({"cmd": "a=b"})), json!(["=;="]));

@@ -75,7 +75,7 @@ fn selects_the_same_patterns_as_seneca() {
 #[test]
 fn pattern_that_does_not_match_has_no_effect() {
     assert_eq!(found(&matcher(&["a:1", "a:1,b:2,c:9", "a:1,c:3"]), "a:1,b:2,c:3"), Some("a:1,c:3"));
-    assert_eq!(found(&matcher(&["", "a:1,b:2", "b:3"]), "a:1,b:3"), Some("b:3"));
+    assert_eq!(found(&matcher(&["{}", "a:1,b:2", "b:3"]), "a:1,b:3"), Some("b:3"));
     assert_eq!(found(&matcher(&["a:1,b:2", "b:3"]), "a:1,b:3"), Some("b:3"));
     assert_eq!(found(&matcher(&["a:1,b:2,c:9", "a:1,c:3"]), "a:1,b:2,c:3"), Some("a:1,c:3"));
     assert_eq!(found(&matcher(&["x:1,y:1", "x:*,y:2", "y:2"]), "x:1,y:2"), Some("x:*,y:2"));
@@ -126,7 +126,7 @@ fn removed_patterns_leave_no_branches() {
     let pattern = |text: &str| text.parse::<Pattern>().unwrap();
     assert_eq!(matcher.remove(&pattern("a:1,b:2")).as_deref(), Some("a:1,b:2"));
     assert_eq!(matcher.remove(&pattern("x:1")).as_deref(), Some("x:1"));
-    for absent in ["a:1,b:2", "x:1", "c:3", "", "x:1,y:1", "x:**"] {
+    for absent in ["a:1,b:2", "x:1", "c:3", "{}", "x:1,y:1", "x:**"] {
         assert_eq!(matcher.remove(&pattern(absent)), None, "{absent}");
     }
     assert_eq!(found(&matcher, "a:1,b:2,c:3"), Some("a:1,c:3"));
@@ -142,7 +142,8 @@ fn removed_patterns_leave_no_branches() {
 
 #[test]
 fn matches_are_listed_from_the_most_specific() {
-    for ranked in [["a:1,b:2", "a:1,c:3", "a:1"], ["a:1,b:2", "a:1,b:*", "a:1"], ["a:1", "b:2", ""]]
+    for ranked in
+        [["a:1,b:2", "a:1,c:3", "a:1"], ["a:1,b:2", "a:1,b:*", "a:1"], ["a:1", "b:2", "{}"]]
     {
         let matcher = matcher(&ranked);
         let matching = matcher.matching(&message("a:1,b:2,c:3"));
