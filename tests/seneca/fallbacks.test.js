@@ -9,7 +9,7 @@ const { test } = require('node:test')
 const Gossip = require('../../bindings/node')
 const { Departed } = require('../../bindings/node/seneca-departed')
 const { Pattern } = require('../../bindings/node/seneca-patterns')
-const { act, add, close, fails, folder, gateway, ready, seneca, startAgent, until } = require('./support')
+const { act, add, close, fails, folder, gateway, member, ready, seneca, startAgent, until } = require('./support')
 
 const SHOP = 'role:shop'
 const PAY = 'cmd:pay,role:shop'
@@ -206,6 +206,58 @@ for (const [where, settings] of [
     await until('the fallback gives way', async () => (await outcome(act(lenient, PAY))) === PAY)
   })
 }
+
+const PRIVATE = ['--pin', 'role:api']
+
+for (const general of [SHOP, '']) {
+  test(`the action {${general}} gives way to a private worker right after it is added`, async (t) => {
+    const { attach, node } = await cluster(t, ...PRIVATE)
+    await node.serve(PAY, () => ({ by: PAY }))
+    const app = await attach(seneca())
+    await until('the startup is over', async () => (await outcome(act(app, 'cmd:none'))) === 'act_not_found')
+    add(app, answering(general))
+    assert.equal(await outcome(act(app, PAY)), PAY)
+  })
+}
+
+test('a private worker that only hides a fallback gets its calls until it stops', async (t) => {
+  const { attach, node, records } = await cluster(t, ...PRIVATE)
+  const app = await attach(seneca(answering(fallback(SHOP))))
+  await node.serve(PAY, () => ({ by: PAY }))
+  await until('the fallback gives way', async () => (await outcome(act(app, PAY))) === PAY)
+  assert.deepEqual(await records(), [])
+  await node.withdraw(PAY)
+  assert.equal(await outcome(act(app, PAY)), SHOP)
+})
+
+test('a private worker whose pattern is retired gets its calls until it stops', async (t) => {
+  const { attach, node, members, records } = await cluster(t, ...PRIVATE)
+  await node.serve(PAY, () => ({ by: PAY }))
+  const app = await attach(seneca(answering(SHOP)))
+  await until('it is recorded', async () => (await records()).includes(PAY))
+  await members.get(app).retire(PAY)
+  assert.equal(await outcome(act(app, PAY)), PAY)
+  await node.withdraw(PAY)
+  assert.equal(await outcome(act(app, PAY)), SHOP)
+})
+
+test("a process keeps its own messages if the agent's pins make its actions private", async (t) => {
+  const { attach } = await cluster(t, ...PRIVATE)
+  const start = (by) => attach(seneca({ 'role:api': () => ({}), [SHOP]: () => ({ by }), [PAY]: () => ({ by }) }), { pin: ['role:api', SHOP] })
+  const apps = [await start('first'), await start('second')]
+  const calls = apps.flatMap((app) => [act(app, PAY), act(app, PAY)])
+  assert.deepEqual(await Promise.all(calls.map(outcome)), ['first', 'first', 'second', 'second'])
+})
+
+test("another member's call doesn't reach a private worker through a general action", async (t) => {
+  const { attach, node } = await cluster(t, '--pin', SHOP)
+  await node.serve('cmd:erase', () => ({ by: 'the worker' }))
+  const app = await attach(seneca().add('', (_, reply) => reply({ by: 'the catch-all' })).add(SHOP, passOn), { pin: SHOP })
+  assert.equal(await outcome(act(app, 'cmd:erase')), 'the worker')
+  const caller = await member({ seeds: [node.addr] })
+  await until('it is offered', () => caller.instance.has(SHOP))
+  assert.equal(await outcome(caller.act(`${SHOP},cmd:erase`)), 'the catch-all')
+})
 
 test('no prior or client leads to a worker that the pins keep from other members', async (t) => {
   const { attach, node, records } = await cluster(t, '--pin', 'role:api')

@@ -226,7 +226,7 @@ pub enum Reply {
     },
     Services {
         services: Vec<ServiceLine>,
-        /// The recorded patterns whose only action is one that other members can't call.
+        /// The patterns whose only action is one that other members can't call.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         local: Vec<grapevine_service::Pattern>,
         #[serde(skip_serializing_if = "Vec::is_empty")]

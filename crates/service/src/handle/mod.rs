@@ -135,10 +135,10 @@ impl Service {
         routes.absent()
     }
 
-    /// Returns the recorded patterns that an earlier result of [`Service::services`] lacks, so that
-    /// one that comes or goes meanwhile is in either result. Not public API.
+    /// Returns the private and recorded patterns that an earlier result of [`Service::services`]
+    /// lacks, so that one that comes or goes meanwhile is in either result. Not public API.
     #[doc(hidden)]
-    pub fn recorded_beside(&self, services: &[ServiceInfo]) -> Unlisted {
+    pub fn unlisted_beside(&self, services: &[ServiceInfo]) -> Unlisted {
         let routes = &self.runtime().routes;
         routes.read();
         routes.unlisted(|it| services.iter().any(|info| info.patterns.binary_search(it).is_ok()))

@@ -80,6 +80,12 @@ impl Census {
         self.roles.iter().filter(|(_, (roles, _))| roles.has_provider()).map(|(it, _)| it)
     }
 
+    /// The patterns of this member's actions that other members can't call, in sorted order.
+    pub(super) fn private(&self) -> impl Iterator<Item = (&Pattern, Kinds)> {
+        let own = self.roles.iter().map(|(pattern, (roles, _))| (pattern, &roles.own));
+        own.filter(|(_, own)| own.is_private).map(|(pattern, own)| (pattern, own.kinds))
+    }
+
     /// Returns what is needed because this pattern hides an action, or is hidden by one.
     pub(super) fn needs(&self, pattern: &Pattern) -> Vec<Need> {
         let mut needs = Vec::new();

@@ -72,14 +72,14 @@ pub(crate) enum Unreviewed {
     All,
 }
 
-/// The recorded patterns that nobody offers to the cluster, in sorted order. Not public API.
+/// The patterns that count in routing, but that nobody offers, in sorted order. Not public API.
 #[derive(Debug)]
 pub struct Unlisted {
     /// Those with an action on this member, which other members can't call.
     pub local: Vec<Pattern>,
     /// Those of `local` that are fallbacks.
     pub local_fallbacks: Vec<Pattern>,
-    /// The rest.
+    /// Those that are recorded, and have no action here.
     pub absent: Vec<Pattern>,
 }
 
@@ -247,17 +247,21 @@ impl Routes {
         absent
     }
 
-    /// Sorts out the patterns that are expected, but not listed.
+    /// Sorts out the patterns that are private or expected, but not listed.
     pub(crate) fn unlisted(&self, is_listed: impl Fn(&Pattern) -> bool) -> Unlisted {
-        let mut patterns = self.directory.expected();
-        patterns.retain(|it| !is_listed(it));
-        patterns.sort();
         let state = self.state.lock();
-        let own = |it: &Pattern| state.census.get(it).map(|(roles, _)| &roles.own);
-        let (local, absent): (Vec<_>, _) =
-            patterns.into_iter().partition(|it| own(it).is_some_and(|own| own.is_private));
-        let is_fallback = |it: &&Pattern| own(it).is_some_and(|own| own.kinds.has_fallback);
-        let local_fallbacks = local.iter().filter(is_fallback).cloned().collect();
+        let mut local = Vec::new();
+        let mut local_fallbacks = Vec::new();
+        for (pattern, kinds) in state.census.private().filter(|(it, _)| !is_listed(it)) {
+            local.push(pattern.clone());
+            if kinds.has_fallback {
+                local_fallbacks.push(pattern.clone());
+            }
+        }
+        let mut absent = self.directory.expected();
+        drop(state);
+        absent.retain(|it| !is_listed(it) && local.binary_search(it).is_err());
+        absent.sort();
         Unlisted { local, local_fallbacks, absent }
     }
 

@@ -70,10 +70,7 @@ impl State {
             self.new_fallbacks.remove(pattern);
         }
         // No other event tells the clients with their own routers about such an action.
-        if (roles.own.is_private || before.own.is_private)
-            && roles.own != before.own
-            && self.expected(pattern) != Expected::default()
-        {
+        if (roles.own.is_private || before.own.is_private) && roles.own != before.own {
             self.changed.insert(pattern.clone());
         }
         self.census.set(pattern, roles, now);

@@ -231,7 +231,7 @@ impl Query for Services {
         let own = Some(agent.node.addr());
         let line = |info: ServiceInfo| ServiceLine { is_self: info.peer == own, info };
         let services = agent.service.services();
-        let Unlisted { local, local_fallbacks, absent } = agent.service.recorded_beside(&services);
+        let Unlisted { local, local_fallbacks, absent } = agent.service.unlisted_beside(&services);
         let services = services.into_iter().map(line).collect();
         if agent.service.is_closed() {
             return Err(grapevine_cluster::Error::Stopped.into());
