@@ -11,6 +11,7 @@ const WITHOUT_VALUE = [
   { role: 'api', cmd: undefined },
   { role: 'api', cmd: null },
   { cmd: undefined },
+  { role: 'api', cmd: [] },
   'role:api,cmd:',
   'cmd:,role:api',
   'role:api,cmd:null',
