@@ -17,7 +17,7 @@ use crate::leftovers::{leftover, leftover_in_path};
 use crate::redact::hide_keys;
 use variables::variable_of;
 pub use variables::{
-    Misspelling, PREFIX, asks_for_seeds, check_other_variables, check_spelling, is_empty_variable,
+    Misspelling, PREFIX, check_other_variables, check_spelling, has_content, is_empty_variable,
     is_unused, read_variable,
 };
 
@@ -190,7 +190,7 @@ impl Setting {
         match self.name {
             "key_file" | "pin" => false,
             // The first node of a cluster may be given an empty list.
-            "seed" => !asks_for_seeds(text.as_ref()),
+            "seed" => !has_content(text.as_ref()),
             _ => is_empty_variable(text.as_ref()),
         }
     }

@@ -41,7 +41,7 @@ function isBareHost(text) {
  */
 function portOf(variable, text) {
   const [, host = '', port] = WITH_PORT.exec(text) ?? []
-  const bare = host.replace(/^\[([^%]*(?:%\d+)?)\]$/, '$1')
+  const [, bare = ''] = /^\[([^%]*(?:%\d+)?)\]:\d+$/.exec(text) ?? []
   const isHost = isHostname(host) || isIP(host) !== 0 || isIPv6(bare)
   if (!isHost || Number(port) > MAX_PORT) throw unreadable(variable)
   return Number(port)

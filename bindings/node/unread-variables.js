@@ -55,7 +55,8 @@ const SUGGESTS_ENCRYPTION = /KEY|CRYPT|SECRET|SECUR|PSK|TLS|SSL|PASS/
  */
 function checkVariables(settings, options = {}) {
   for (const [variable, value] of Object.entries(process.env)) {
-    const rule = value?.trim() ? ruleFor(variable) : undefined
+    // A file with CRLF leaves a line end after `NAME=`.
+    const rule = /[^\r\n]/.test(value ?? '') ? ruleFor(variable) : undefined
     if (!rule?.isMissing(settings)) continue
     const option = options[rule.setting] ?? rule.setting
     const orNone = rule.acceptsNone ? ` or pass \`${option}: []\`` : ''

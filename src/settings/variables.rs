@@ -51,8 +51,9 @@ pub fn is_empty_variable(value: &OsStr) -> bool {
     value.to_string_lossy().trim().is_empty()
 }
 
-/// Whether a variable for seeds has entries, even blank ones, as `"$A $B"` leaves them.
-pub fn asks_for_seeds(value: &OsStr) -> bool {
+/// Whether a variable has more than a line end. Even the space that `"$A $B"` leaves shows that a
+/// value was meant, so it is a reason to refuse a start without one.
+pub fn has_content(value: &OsStr) -> bool {
     value.to_string_lossy().contains(|sign| !matches!(sign, '\r' | '\n'))
 }
 
@@ -65,7 +66,7 @@ pub fn check_other_variables<'a>(known: impl Iterator<Item = &'a Setting>) -> Re
         let Some(name) = variable.strip_prefix(PREFIX) else { continue };
         let setting = match name {
             "CONFIG" => "config",
-            "SEED_COMMAND" if asks_for_seeds(&value) => "seed_command",
+            "SEED_COMMAND" if has_content(&value) => "seed_command",
             _ => {
                 check_spelling(name, &value, &known)
                     .map_err(|mistake| Error::config(mistake.setting, mistake.problem))?;
@@ -97,7 +98,7 @@ pub fn check_spelling<'a>(
     }
     let asks_for_encryption = suggests_encryption(name);
     // An empty variable counts as unset.
-    if is_empty_variable(value) && !asks_for_encryption {
+    if !has_content(value) && !asks_for_encryption {
         return Ok(());
     }
     let mut similar = known.to_vec();
@@ -137,7 +138,7 @@ pub fn is_unused(name: &str, value: &OsStr, known: &[&str]) -> bool {
         .is_some_and(|rest| !rest.ends_with("SERVICE_") && !rest.contains("PORT_"))
         && value.to_string_lossy().trim().parse::<u16>().is_ok();
     let has_other_use = is_ours || (is_from_kubernetes(name) && !is_own_port);
-    !has_other_use && !is_empty_variable(value)
+    !has_other_use && has_content(value)
 }
 
 pub(super) fn variable_of(setting: &str) -> String {

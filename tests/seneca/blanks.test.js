@@ -12,6 +12,8 @@ const WITHOUT_VALUE = [
   { role: 'api', cmd: null },
   { cmd: undefined },
   { role: 'api', cmd: [] },
+  { role: 'api', cmd: {} },
+  { role: 'api', cmd: String },
   'role:api,cmd:',
   'cmd:,role:api',
   'role:api,cmd:null',

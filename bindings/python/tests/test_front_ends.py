@@ -33,6 +33,11 @@ def test_empty_lists(row):
             Node(listen="127.0.0.1:0", **{row["name"]: value})
 
 
+def test_list_of_unset_variables_is_no_data_dir():
+    with pytest.raises(Error, match="data_dir.*is empty"):
+        Node(data_dir=[None])
+
+
 def test_blank_control_is_not_the_default_agent():
     for control in "", " ":
         with pytest.raises(Error, match="control: it is empty"):

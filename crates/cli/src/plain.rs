@@ -9,6 +9,11 @@ pub use grapevine_cluster::support::printable;
 
 use crate::json_text::Object;
 
+/// Converts a pattern in the line protocol, where the catch-all is empty, to what people write.
+pub fn spelled_out(pattern: &str) -> &str {
+    if pattern.is_empty() { "{}" } else { pattern }
+}
+
 /// Formats an event of the line protocol as one line.
 pub fn event(event: &Object) -> String {
     let text = |field: &str| event.text(field).as_deref().map(printable);
@@ -44,7 +49,8 @@ pub fn event(event: &Object) -> String {
     let patterns = patterns.as_array();
     let at = if patterns.is_some() { "at" } else { "from" };
     parts.extend(text("addr").map(|addr| format!("{at} {addr}")));
-    parts.extend(patterns.into_iter().flatten().filter_map(Value::as_str).map(printable));
+    let patterns = patterns.into_iter().flatten().filter_map(Value::as_str);
+    parts.extend(patterns.map(spelled_out).map(printable));
     parts.extend(text("cluster").map(|cluster| format!("cluster {cluster}")));
     parts.extend(text("control").map(|control| format!("control {control}")));
     parts.extend(text("listen").map(|listen| format!("listen {listen}")));

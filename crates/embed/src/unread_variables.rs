@@ -10,7 +10,7 @@
 use std::ffi::{OsStr, OsString};
 
 use grapevine_cluster::keyring::KeyFile;
-use grapevine_cluster::settings::{NODE, PREFIX, check_spelling, is_empty_variable};
+use grapevine_cluster::settings::{NODE, PREFIX, check_spelling, has_content};
 use grapevine_cluster::{Config, Error};
 use grapevine_service::{SERVICE, ServiceConfig};
 
@@ -109,7 +109,7 @@ impl UnreadVariables {
 
 /// Finds the setting that a variable names, or that the agent would take it to be a misspelling of.
 fn rule_for(variable: &str, value: &OsStr) -> Option<&'static Rule> {
-    if is_empty_variable(value) || !variable.starts_with(PREFIX) {
+    if !has_content(value) || !variable.starts_with(PREFIX) {
         return None;
     }
     let variable = variable.to_ascii_uppercase();

@@ -13,7 +13,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
 use grapevine_cluster::Value;
 use grapevine_cluster::keyring::KeyFile;
-use grapevine_cluster::settings::{asks_for_seeds, read_variable, switch};
+use grapevine_cluster::settings::{has_content, read_variable, switch};
 use grapevine_embed::entry_from_text;
 use grapevine_embed::settings::Settings;
 use grapevine_service::Pattern;
@@ -133,7 +133,7 @@ impl Configuration {
             }
         }
         for id in ["seed", "seed_command"] {
-            let has_entries = read_variable(id)?.is_some_and(|text| asks_for_seeds(text.as_ref()));
+            let has_entries = read_variable(id)?.is_some_and(|text| has_content(text.as_ref()));
             if has_entries && !is_given(&matches, id) {
                 return Err(Failure::Usage(format!(
                     "GRAPEVINE_{}: every entry is blank; give it a value, or unset it",

@@ -16,9 +16,8 @@ use crate::client::{Client, Field, refused};
 use crate::failure::Failure;
 use crate::json_text::{self, Object};
 use crate::logging::note;
-use crate::plain::printable;
+use crate::plain::{printable, spelled_out};
 use crate::protocol::SERVICE_PREFIX;
-use crate::protocol::services::spelled_out;
 
 /// How long the member has to withdraw its keys before they are reported as remaining.
 const WITHDRAWAL_TIME: Duration = Duration::from_secs(2);

@@ -6,8 +6,7 @@ use crate::args::ClientArgs;
 use crate::client::{Client, refused};
 use crate::failure::Failure;
 use crate::json_text::Object;
-use crate::plain::printable;
-use crate::protocol::services::spelled_out;
+use crate::plain::{printable, spelled_out};
 
 const MARKS: [&str; 4] = ["fallback", "vacant", "drained", "ejected"];
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::{aligned, counters, heading};
+use crate::plain::spelled_out;
 use crate::plain::{self, printable};
-use crate::protocol::services::spelled_out;
 use crate::table::Cell;
 
 /// The counters of the service, and tables of providers and patterns.

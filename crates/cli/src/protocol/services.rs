@@ -9,11 +9,6 @@ use super::ReplyError;
 /// The names of events about other members' services.
 pub const SERVICE_EVENTS: [&str; 3] = ["service_offered", "service_changed", "service_withdrawn"];
 
-/// Converts a pattern in the line protocol, where the catch-all is empty, to what people write.
-pub fn spelled_out(pattern: &str) -> &str {
-    if pattern.is_empty() { "{}" } else { pattern }
-}
-
 /// A member that offers actions, in the reply to `services`.
 #[derive(Debug, Serialize)]
 pub struct ServiceLine {

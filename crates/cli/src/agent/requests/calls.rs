@@ -10,7 +10,7 @@ use serde::Deserialize;
 use crate::agent::running::Agent;
 use crate::agent::state::resume::SETTLE_TIME;
 use crate::json_text;
-use crate::protocol::services::spelled_out;
+use crate::plain::spelled_out;
 use crate::protocol::{Fields, RESTORE_TIME, Reply, ReplyError, bad_fields, fields_of};
 
 /// The minimum pause before retrying a call whose action wasn't found.

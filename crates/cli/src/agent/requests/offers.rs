@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 use crate::agent::requests::waits::{MAX_WAIT, Outcome};
 use crate::agent::running::Agent;
 use crate::lines::Writer;
-use crate::protocol::services::spelled_out;
+use crate::plain::spelled_out;
 use crate::protocol::{EventLine, Reply, ReplyError, line};
 
 /// How many calls per pattern can wait for one client, by default and at most.
