@@ -22,6 +22,8 @@ pub(super) struct LiveView {
     /// The address under which each name's entries were reported.
     holders: BTreeMap<Name, PeerAddr>,
     changes: VecDeque<Queued>,
+    /// The members whose entries are to be shared once the watch has caught up.
+    postponed: SortedMap<PeerAddr, ()>,
 }
 
 /// Changes to one member's entries.
@@ -81,6 +83,7 @@ impl LiveView {
             members: BTreeMap::new(),
             holders: BTreeMap::new(),
             changes: VecDeque::new(),
+            postponed: SortedMap::new(),
         }
     }
 
@@ -118,13 +121,20 @@ impl LiveView {
         let Some(name) = name.or_else(reported_name) else { return };
         let mut reported = self.take(peer, &name);
         let changes = reported.refresh(&key, entry.as_ref(), now);
-        if reported.should_share()
-            && let Some(member) = backend.read(|core, now| MemberSnapshot::of(core, now, peer, ""))
-        {
-            reported.share_with(member.map.entries());
-        }
         self.keep(peer, &name, reported);
         self.queue(peer, &name, changes);
+    }
+
+    fn share_if_due(&mut self, backend: &Backend, peer: PeerAddr, backlog: usize) {
+        let Some((_, reported)) = self.members.get_mut(&peer) else { return };
+        if reported.should_share(backlog) {
+            let member = backend.read(|core, now| MemberSnapshot::of(core, now, peer, ""));
+            if let Some(member) = member {
+                reported.share_with(member.map.entries());
+            }
+        } else if reported.should_share(0) {
+            self.postponed.insert(peer, ());
+        }
     }
 
     /// Takes out what was reported for a member. The entries of another member that had its address
@@ -171,20 +181,30 @@ impl View<Entry> for LiveView {
         let Some(backend) = self.node.upgrade() else { return };
         let prefix = self.scope.prefix.clone();
         let peers = self.members.keys().copied().collect();
+        self.postponed = SortedMap::new();
         self.compare(peers, &MemberSnapshot::all_alive(&backend, &prefix));
     }
 
-    fn refresh(&mut self, event: &Event) {
-        let (Some(peer), Some(backend)) = (event.peer(), self.node.upgrade()) else {
-            return;
-        };
-        if let Some(key) = event.key() {
-            return self.refresh_key(&backend, peer, key.into());
+    fn refresh(&mut self, event: &Event, backlog: usize) {
+        let Some(backend) = self.node.upgrade() else { return };
+        match (event.peer(), event.key()) {
+            (Some(peer), Some(key)) => {
+                self.refresh_key(&backend, peer, key.into());
+                self.share_if_due(&backend, peer, backlog);
+            }
+            (Some(peer), None) => {
+                let prefix = self.scope.prefix.clone();
+                let snapshot = backend
+                    .read_in_turn(|core, now| MemberSnapshot::if_alive(core, now, peer, &prefix));
+                self.compare(vec![peer], snapshot.as_slice());
+            }
+            (None, _) => {}
         }
-        let prefix = self.scope.prefix.clone();
-        let snapshot =
-            backend.read_in_turn(|core, now| MemberSnapshot::if_alive(core, now, peer, &prefix));
-        self.compare(vec![peer], snapshot.as_slice());
+        if backlog == 0 {
+            for &peer in std::mem::take(&mut self.postponed).keys() {
+                self.share_if_due(&backend, peer, 0);
+            }
+        }
     }
 
     fn next_change(&mut self) -> Option<Change> {

@@ -15,6 +15,10 @@ use crate::value::Key;
 /// A change takes a chunk of up to 32 entries out of the sharing. With this many entries for each
 /// change, about a sixteenth of them are private.
 const ENTRIES_PER_EDIT: usize = 512;
+/// Sharing always copies the chunks at both ends, which these edits pay for.
+const FEWEST_EDITS: usize = 8;
+/// How many edits pay for undoing one change that hasn't been reported yet.
+const EDITS_PER_EVENT: usize = 4;
 /// Fewer entries fill hardly any chunk, so there is nothing to share.
 const FEWEST_TO_SHARE: usize = 64;
 
@@ -198,16 +202,22 @@ impl<V: Item> Reported<V> {
     }
 
     /// Whether so many chunks have been copied that [`Reported::share_with`] is due.
-    pub(crate) fn should_share(&self) -> bool {
-        self.len >= FEWEST_TO_SHARE && self.edits * ENTRIES_PER_EDIT >= self.items.len()
+    ///
+    /// Each event in the watch's `backlog` may stand for a change that the source already has.
+    /// Sharing would have to undo all of those, so it waits until the edits have paid for that.
+    pub(crate) fn should_share(&self, backlog: usize) -> bool {
+        let fewest = (self.items.len() / ENTRIES_PER_EDIT).max(FEWEST_EDITS);
+        self.len >= FEWEST_TO_SHARE && self.edits >= fewest + backlog * EDITS_PER_EVENT
     }
 
     /// Takes over the source's chunks wherever they hold what was reported.
     pub(crate) fn share_with(&mut self, source: &SortedMap<Key, V>) {
         let current = self.scope.part_of(source);
         let mut pairs = Pairs::new(std::mem::replace(&mut self.items, current.clone()), current);
-        while let Some((key, old, _)) = pairs.next() {
-            self.restore(key, old);
+        while let Some((key, old, new)) = pairs.next() {
+            if !old.zip(new).is_some_and(|(old, new)| old.is_same(new)) {
+                self.restore(key, old);
+            }
         }
         self.edits = 0;
     }
@@ -347,6 +357,7 @@ mod tests {
     use fastrand::Rng;
 
     use super::*;
+    use crate::protocol::state::STEPS;
 
     /// `FOLLOWS` is [`Item::FOLLOWS_RENEWALS`].
     #[derive(Clone, Debug, PartialEq)]
@@ -457,7 +468,7 @@ mod tests {
             let key = if rng.bool() { key } else { rng.choice(&keys).unwrap() };
             let expected = Vec::from_iter(model.refresh(key, source.get(key), now));
             assert_eq!(told(reported.refresh(key, source.get(key), now)), expected);
-            if reported.should_share() {
+            if reported.should_share(0) {
                 reported.share_with(&source);
             }
             if rng.u16(..400) == 0 {
@@ -478,6 +489,34 @@ mod tests {
     }
 
     #[test]
+    fn burst_takes_the_same_work_per_key_at_any_size() {
+        let write = |value| Write::<true> { value: Some(value), version: 0, deadline: None };
+        let steps_per_key = |count: usize| {
+            let keys = Vec::from_iter((0..count).map(|n| Key::from(format!("b/1{n:05}"))));
+            let mut source = SortedMap::new();
+            let mut reported = reported();
+            for key in &keys {
+                source.insert(key.clone(), write(0));
+            }
+            reported.refresh_all(&source, Instant::ZERO);
+            STEPS.set(0);
+            for key in &keys {
+                source.insert(key.clone(), write(1));
+            }
+            for (done, key) in keys.iter().enumerate() {
+                reported.refresh(key, source.get(key), Instant::ZERO);
+                if reported.should_share(count - done - 1) {
+                    reported.share_with(&source);
+                }
+            }
+            STEPS.get() as f64 / count as f64
+        };
+        for count in [64, 500, 4_000] {
+            assert!(steps_per_key(count) <= 2.0 * steps_per_key(30), "{count}");
+        }
+    }
+
+    #[test]
     fn watch_that_keeps_up_shares_most_of_its_entries() {
         let key = |number: u64| Key::from(format!("b/{:06}", 100_000 + number * 7_919 % 16_000));
         let write = |value| Write::<true> { value: Some(value), version: 0, deadline: None };
@@ -491,7 +530,7 @@ mod tests {
             for number in 0..16_000 {
                 source.insert(key(number), write(value));
                 reported.refresh(&key(number), Some(&write(value)), Instant::ZERO);
-                if reported.should_share() {
+                if reported.should_share(0) {
                     reported.share_with(&source);
                 }
             }

@@ -76,8 +76,9 @@ pub(crate) trait View<T>: Send {
     /// Reads all entries again, and queues what has changed.
     fn refresh_all(&mut self);
 
-    /// Rereads the entries affected by an event, and queues what has changed.
-    fn refresh(&mut self, event: &Event);
+    /// Rereads the entries affected by an event, and queues what has changed. The `backlog` is the
+    /// number of events behind this one.
+    fn refresh(&mut self, event: &Event, backlog: usize);
 
     fn next_change(&mut self) -> Option<Change<T>>;
 
@@ -305,7 +306,7 @@ impl<T> Watch<T> {
             self.events.skip_waiting();
             view.refresh_all();
         } else {
-            view.refresh(event);
+            view.refresh(event, self.events.queued());
         }
     }
 }

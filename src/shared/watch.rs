@@ -151,12 +151,12 @@ impl View<SharedEntry> for SharedView {
         self.changes.extend(removals.into_iter().chain(arrivals));
     }
 
-    fn refresh(&mut self, event: &Event) {
+    fn refresh(&mut self, event: &Event, backlog: usize) {
         let key = event.key().and_then(|key| key.strip_prefix(PREFIX));
         let (Some(key), Some(backend)) = (key, self.node.upgrade()) else { return };
         let (row, now) = backend.read(|core, now| (core.table().rows().get(key).cloned(), now));
         self.changes.extend(self.reported.refresh(&key.into(), row.as_ref(), now));
-        if self.reported.should_share() {
+        if self.reported.should_share(backlog) {
             self.reported.share_with(&rows_of(&backend));
         }
     }
