@@ -29,8 +29,8 @@ pub trait View {
     /// Requests the events about the entries on a new connection.
     fn subscribe(&mut self, events: &mut Client, prefix: &str) -> Result<(), Failure>;
 
-    /// Records one of those events.
-    fn observe(&mut self, event: &Object);
+    /// Records one of those events, and says whether it may have changed the view.
+    fn observe(&mut self, event: &Object) -> Effect;
 
     /// When to refresh again even if no event arrives.
     fn next_refresh(&self, now: Instant) -> Option<Instant>;
@@ -41,6 +41,13 @@ pub trait View {
     /// The entries as one line of JSON, or `None` before the first refresh. The command runs
     /// whenever this text changes.
     fn json(&self) -> Option<&str>;
+}
+
+/// The outcome of [`View::observe`].
+#[derive(Debug, PartialEq)]
+pub enum Effect {
+    None,
+    MayHaveChanged,
 }
 
 /// The outcome of [`View::refresh`].
@@ -134,7 +141,9 @@ impl<V: View> Follower<'_, V> {
         })?;
         if !is_new {
             let Some(event) = self.link.wait(deadline) else { return Ok(()) };
-            self.view.observe(&event);
+            if self.view.observe(&event) == Effect::None {
+                return Ok(());
+            }
         }
         let now = Instant::now();
         let burst_end = *self.burst.get_or_insert(now) + MAX_BURST_TIME;

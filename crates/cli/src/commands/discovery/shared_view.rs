@@ -6,7 +6,7 @@ use std::time::Instant;
 use serde_json::json;
 
 use crate::client::{Client, field_of, refused};
-use crate::commands::discovery::exec::{Refresh, View};
+use crate::commands::discovery::exec::{Effect, Refresh, View};
 use crate::commands::json_of;
 use crate::commands::link::RETRY_PAUSE;
 use crate::commands::scope::Scope;
@@ -41,15 +41,16 @@ impl View for SharedView {
         events.request("shared_watch", &[("prefix", prefix.into())]).map(drop)
     }
 
-    fn observe(&mut self, event: &Object) {
+    fn observe(&mut self, event: &Object) -> Effect {
         let Some(key) = event.text("key").filter(|_| event.get("event") == "change") else {
-            return;
+            return Effect::MayHaveChanged;
         };
         if event.get("change") == "removed" {
             self.reported.remove(&key);
         } else {
             self.reported.insert(key, json_of(event, "value").to_owned());
         }
+        Effect::MayHaveChanged
     }
 
     fn next_refresh(&self, now: Instant) -> Option<Instant> {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::client::{Client, Field};
-use crate::commands::discovery::exec::{Refresh, View};
+use crate::commands::discovery::exec::{Effect, Refresh, View};
 use crate::commands::json_of;
 use crate::commands::link::{RETRY_PAUSE, earliest};
 use crate::commands::scope::Scope;
@@ -98,11 +98,17 @@ impl View for MemberView {
 
     /// Records an event. If a member deletes a key and then leaves, the next snapshot alone can't
     /// tell that from a key that went missing with its member.
-    fn observe(&mut self, event: &Object) {
-        let Some(listed) = self.entries.get_mut(&Place::of(event)) else { return };
+    fn observe(&mut self, event: &Object) -> Effect {
+        let Some(listed) = self.entries.get_mut(&Place::of(event)) else {
+            return Effect::MayHaveChanged;
+        };
         let generation = event.get("generation").as_u64();
         match text(&event.get("event")) {
             "update" if event.get("version") != 0 => {
+                let is_present = !listed.was_deleted && listed.lingers_until.is_none();
+                if is_present && listed.generation == generation && listed.json == shown(event) {
+                    return Effect::None;
+                }
                 listed.generation = generation;
                 listed.was_deleted = false;
             }
@@ -110,6 +116,7 @@ impl View for MemberView {
             "delete" | "expire" => listed.was_deleted |= generation == listed.generation,
             _ => {}
         }
+        Effect::MayHaveChanged
     }
 }
 
@@ -158,12 +165,8 @@ impl Listed {
     fn new(entry: &Object, member: Option<&Value>, peer: String) -> Listed {
         // Version 0 marks a value from before its member restarted.
         let owner = member.filter(|_| entry.get("version") != 0);
-        let mut shown = Object::default();
-        for field in ["name", "peer", "key", "value"] {
-            shown.insert(field, json_of(entry, field));
-        }
         Listed {
-            json: shown.to_string(),
+            json: shown(entry),
             peer,
             generation: owner.and_then(|member| member["generation"].as_u64()),
             lingers_until: None,
@@ -181,6 +184,15 @@ impl Listed {
         }
         linger.saturating_sub(since(member))
     }
+}
+
+/// The fields of an entry or an `update` event that the command gets.
+fn shown(entry: &Object) -> String {
+    let mut shown = Object::default();
+    for field in ["name", "peer", "key", "value"] {
+        shown.insert(field, json_of(entry, field));
+    }
+    shown.to_string()
 }
 
 fn unready_state(requests: &mut Client) -> Result<Option<String>, Failure> {
@@ -274,6 +286,34 @@ mod tests {
             }
             view.update(&without_entry(member("left", 2, 10)), now);
             assert_eq!(view.json(), expected, "{events:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_renewal_of_a_present_entry_has_no_effect() {
+        let update = |value: u64, generation: u64| {
+            Object::from(json!({
+                "event": "update", "name": "web", "peer": "p", "key": "k", "value": value,
+                "generation": generation, "version": 3,
+            }))
+        };
+        let present = || {
+            let mut view = MemberView::new(LINGER).unwrap();
+            view.update(&with_entry(2, member("alive", 1, 10)), Instant::now());
+            view
+        };
+        assert_eq!(present().observe(&update(1, 1)), Effect::None);
+        assert_eq!(present().observe(&update(2, 1)), Effect::MayHaveChanged);
+        assert_eq!(present().observe(&update(1, 2)), Effect::MayHaveChanged);
+
+        let mut expired = present();
+        let expiry = json!({"event": "expire", "name": "web", "key": "k", "generation": 1});
+        assert_eq!(expired.observe(&expiry.into()), Effect::MayHaveChanged);
+        assert_eq!(expired.observe(&update(1, 1)), Effect::MayHaveChanged);
+        for members in [member("failed", 1, 10), member("alive", 1, 10)] {
+            let mut missing = present();
+            missing.update(&without_entry(members), Instant::now());
+            assert_eq!(missing.observe(&update(1, 1)), Effect::MayHaveChanged);
         }
     }
 
