@@ -111,6 +111,9 @@ class Benchmark:
 
     def selected(self, features: list[str], interface: Interface) -> list[str]:
         supported = ["call"] if interface.is_seneca else FEATURES
+        if interface.client == "cli":
+            # A command for each write would be no burst.
+            supported = [name for name in supported if name != "burst"]
         return [name for name in features if name in self.options.features and name in supported]
 
     def measure(

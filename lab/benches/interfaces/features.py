@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import statistics
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -13,7 +14,7 @@ from shapes import SHAPES, WARM_UP_SHAPE, Shape
 from timing import WARM_UP_COUNT, Timer, Work, cpu_during
 
 # These run on a member without peers, so that no gossip is counted.
-LOCAL_FEATURES = ["get", "set", "find", "watch"]
+LOCAL_FEATURES = ["get", "set", "find", "watch", "burst"]
 NETWORK_FEATURES = ["shared", "message", "call"]
 # The default limits on a member's rate would leave the processes idle most of the time.
 UNTHROTTLED = {
@@ -25,6 +26,8 @@ UNTHROTTLED = {
 BURST = 10
 # A listing spends its time on each of its many keys, so it warms up in fewer repetitions.
 WARM_UP_LISTINGS = 300
+# These changes fit in an agent's queue of events, so its watches handle them one by one.
+WATCHED_BURST = 300
 JOIN_BYTES = 10_000_000
 
 
@@ -48,6 +51,7 @@ class Session:
         self.peer = members[-1]
         self.timer = timer
         self.warmed_up: set[str] = set()
+        self.burst_numbers = itertools.count()
         # The value that each shape's keys have. A warm-up uses other values.
         self.filled: dict[Shape, Any] = {}
 
@@ -66,7 +70,7 @@ class Session:
         """Repeats a feature with small data, until a JIT compiler has optimized it."""
         self.warmed_up.add(feature)
         operation = self.prepare(feature, WARM_UP_SHAPE, WARM_UP_SHAPE.values(0))
-        is_listing = len(operation.expected) > 1
+        is_listing = feature in ("find", "watch")
         count = WARM_UP_LISTINGS if is_listing else WARM_UP_COUNT
         operation.work(count // operation.per_repetition)
 
@@ -90,6 +94,18 @@ class Session:
 
     def watch(self, shape: Shape, value: Any) -> Operation:
         return self.listing("watch", shape, value)
+
+    def burst(self, shape: Shape, value: Any) -> Operation:
+        prefix = f"burst/{next(self.burst_numbers)}/"
+        keys = numbered(prefix, min(shape.key_count, WATCHED_BURST))
+        fill(self.own, keys)
+        self.own.client.do("follow", 1, prefix)
+
+        def work(count: int) -> None:
+            # An even number of bursts makes each of them change every key.
+            self.own.client.do("burst", 2 * count, prefix, str(len(keys)))
+
+        return Operation(work, self.own, [value] * len(keys), value, per_repetition=2 * len(keys))
 
     def shared(self, shape: Shape, value: Any) -> Operation:
         return Operation(self.repeating("share", f"{shape.name}/key"), self.own, [value], value)

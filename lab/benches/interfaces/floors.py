@@ -45,6 +45,7 @@ STEPS = {
     "set": Steps(WRITE),
     "find": READ,
     "watch": READ,
+    "burst": Steps(Side(encodes=1, decodes=1, agent_hops=Hops(data=2, empty=1))),
     "shared": Steps(
         own=Side(encodes=1, decodes=1, agent_hops=Hops(data=2, empty=2), commands=2),
         network_hops=Hops(data=1, empty=1),

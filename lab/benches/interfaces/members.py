@@ -11,6 +11,8 @@ client leaves the cluster.
     set KEY, get KEY      writes or reads one of the member's keys
     find PREFIX           returns the values under the prefix
     watch PREFIX          opens a watch, returns its initial values, and closes it
+    follow PREFIX         opens a watch that stays open, and skips its initial values
+    burst PREFIX N        writes N numbered keys, and returns their values from that watch
     share KEY             writes a shared key, waits for a copy, and reads the key
     subscribe, publish, receive
     serve, discover, call offers an action that echoes its message, waits for one, or calls it

@@ -14,6 +14,7 @@
 
 static gv_node *node;
 static gv_messages *messages;
+static gv_changes *followed;
 static char *values[2];
 
 /* The results of the latest action, and the library's allocations that they point into. */
@@ -94,6 +95,25 @@ static void watch(const turn *t) {
     gv_unwatch(changes);
 }
 
+static void follow(const turn *t) {
+    followed = gv_watch(node, t->key);
+    gv_change *change;
+    while ((change = gv_next_change(followed, 0))) gv_free(change);
+}
+
+static void burst(const turn *t) {
+    int count = atoi(t->arguments[1]);
+    for (int i = 0; i < count; i++) {
+        char key[100];
+        snprintf(key, sizeof key, "%s%04d", t->key, i);
+        check(gv_set_json(node, key, t->value, 0) == 0, "set");
+    }
+    for (int i = 0; i < count; i++) {
+        const gv_change *change = keep(gv_next_change(followed, TIMEOUT));
+        report(change->entry->json);
+    }
+}
+
 static void share(const turn *t) {
     check(gv_shared_set_json(node, t->key, t->value, 0, TIMEOUT) == 0, "share");
     const gv_entry *entry = keep(gv_shared_get_entry(node, t->key));
@@ -153,7 +173,7 @@ static action *action_named(const char *name) {
         {"load", load},       {"start", start},     {"set", set},     {"get", get},
         {"find", find},       {"watch", watch},     {"share", share}, {"subscribe", subscribe},
         {"publish", publish}, {"receive", receive}, {"serve", serve}, {"discover", discover},
-        {"call", call},
+        {"call", call},       {"follow", follow},   {"burst", burst},
     };
     for (size_t i = 0; i < sizeof actions / sizeof *actions; i++) {
         if (strcmp(actions[i].name, name) == 0) return actions[i].perform;

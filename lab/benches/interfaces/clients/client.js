@@ -13,6 +13,8 @@ let node
 let topic
 /** @type {grapevine.Stream<grapevine.Delivery>} */
 let messages
+/** @type {ReturnType<grapevine.Node['watch']>} */
+let followed
 
 answerRequests({
   async start(_, ...words) {
@@ -28,6 +30,17 @@ answerRequests({
     const entries = await changes.initial()
     await changes.return()
     return entries.map((entry) => entry.value)
+  },
+  async follow(_, prefix) {
+    followed = node.watch(prefix)
+    await followed.initial()
+  },
+  async burst(value, prefix, count) {
+    const numbers = Array.from({ length: Number(count) }, (_, it) => String(it).padStart(4, '0'))
+    await Promise.all(numbers.map((number) => node.set(prefix + number, value)))
+    const values = []
+    while (values.length < numbers.length) values.push((await followed.next()).value?.value)
+    return values
   },
   async share(value, key) {
     await node.shared.set(key, value, { ...WAIT, wait: true })

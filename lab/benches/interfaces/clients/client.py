@@ -51,6 +51,15 @@ class Client:
         with self.node.watch(prefix) as changes:
             return [entry.value for entry in changes.initial()]
 
+    def follow(self, _: Any, prefix: str) -> None:
+        self.changes = self.node.watch(prefix)
+        self.changes.initial()
+
+    def burst(self, value: Any, prefix: str, count: str) -> list[Any]:
+        for number in range(int(count)):
+            self.node.set(f"{prefix}{number:04}", value)
+        return [self.changes.next(TIMEOUT)[1].value for _ in range(int(count))]
+
     def share(self, value: Any, key: str) -> list[Any]:
         self.node.shared.set(key, value, wait=True, timeout=TIMEOUT)
         return [self.node.shared.get(key)]

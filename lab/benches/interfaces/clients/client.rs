@@ -8,7 +8,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::thread;
 use std::time::Duration;
 
-use grapevine_cluster::{Delivery, Node, Subscription, Topic, Value};
+use grapevine_cluster::{Delivery, Node, Subscription, Topic, Value, Watch};
 use grapevine_service::{Failure, Service};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -88,9 +88,9 @@ impl Client {
             _ => {
                 let member = self.member.as_mut().ok_or("start first")?;
                 if let Some(values) = &self.binary {
-                    return member.perform(action, count, argument, values).map(Outcome::Binary);
+                    return member.perform(action, count, arguments, values).map(Outcome::Binary);
                 }
-                member.perform(action, count, argument, &self.trees)?
+                member.perform(action, count, arguments, &self.trees)?
             }
         };
         Ok(Outcome::Trees(results))
@@ -121,6 +121,7 @@ struct Member {
     service: Service,
     topic: Topic,
     messages: Option<Subscription<Delivery>>,
+    followed: Option<Watch>,
 }
 
 impl Member {
@@ -137,16 +138,17 @@ impl Member {
         let service = builder.gossip(gossip).start()?;
         service.wait_joined(TIMEOUT)?;
         let topic = service.node().topic(TOPIC)?;
-        Ok(Member { service, topic, messages: None })
+        Ok(Member { service, topic, messages: None, followed: None })
     }
 
     fn perform<T: Serialize + DeserializeOwned>(
         &mut self,
         action: &str,
         count: usize,
-        key: &str,
+        arguments: &[&str],
         values: &[T],
     ) -> Result<Vec<T>> {
+        let key = arguments.first().copied().unwrap_or_default();
         let node = self.service.node();
         match action {
             "set" => repeat(count, |turn| Ok(discard(node.set(key, &values[turn])?))),
@@ -157,6 +159,24 @@ impl Member {
             "watch" => repeat(count, |_| {
                 node.watch(key).try_iter().map(|change| Ok(change.entry().decode()?)).collect()
             }),
+            "follow" => {
+                let watch = self.followed.insert(node.watch(key));
+                while watch.try_recv().is_ok() {}
+                Ok(vec![])
+            }
+            "burst" => {
+                let watch = self.followed.as_ref().ok_or("follow first")?;
+                let keys =
+                    0..arguments.get(1).ok_or("give the number of keys")?.parse::<usize>()?;
+                repeat(count, |turn| {
+                    for number in keys.clone() {
+                        node.set(&format!("{key}{number:04}"), &values[turn])?;
+                    }
+                    keys.clone()
+                        .map(|_| Ok(watch.recv_timeout(TIMEOUT)?.entry().decode()?))
+                        .collect()
+                })
+            }
             "share" => repeat(count, |turn| {
                 let shared = node.shared();
                 shared.set(key, &values[turn])?.wait_replicated(TIMEOUT)?;
