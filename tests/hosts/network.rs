@@ -57,6 +57,7 @@ impl Network {
             grace: Duration::from_secs(3600),
             pause: 0.1,
             keyed: crate::KEYED.load(Ordering::Relaxed),
+            is_for_bulk: false,
             initial: BTreeMap::new(),
         };
         let mut network = Network { name: name.to_owned(), hosts: Vec::new(), setup };

@@ -36,6 +36,8 @@ pub struct Setup {
     pub pause: f64,
     /// Whether the cluster has a key and requires encryption.
     pub keyed: bool,
+    /// Whether the node takes the largest values, and sends them at full speed.
+    pub is_for_bulk: bool,
     pub initial: BTreeMap<String, String>,
 }
 
@@ -152,6 +154,10 @@ fn start(setup: &Setup) -> Node {
     let mut builder = Builder::from({
         let mut config = Config::default();
         config.advertise = setup.advertise;
+        if setup.is_for_bulk {
+            config.send_budget = 1 << 30;
+            config.limits.value_bytes = 16 << 20;
+        }
         config
     })
     .bind(setup.bind)

@@ -14,5 +14,5 @@ mod path_state;
 
 pub(super) use distances::{ACCESS_LINK_RTT, DETOUR_RTT, LOCAL_RTT};
 pub(super) use path_state::{Delivery, PathState, PathStates, VALID_INTERVALS, is_much_longer};
-pub(super) use rtt::RttEstimator;
+pub(super) use rtt::{MIN_LATENESS, RttEstimator};
 pub(super) use window::{Delays, Flight, MIN_WINDOW};

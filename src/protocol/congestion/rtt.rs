@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::instant::Instant;
 
 /// An answer must be at least this late to count as lost, however steady the round trips are.
-pub(super) const MIN_LATENESS: Duration = Duration::from_millis(20);
+pub(crate) const MIN_LATENESS: Duration = Duration::from_millis(20);
 /// Samples are capped at this, or at twice the previous one, because an answer may have sat in the
 /// socket during a pause.
 const MAX_SAMPLE: Duration = Duration::from_secs(1);

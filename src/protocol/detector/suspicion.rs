@@ -8,7 +8,8 @@
 //! A region that comes back after an outage reports all other members as failed at the same time.
 //! Nearby members refute this quickly, but distant ones may need more than their three rounds, so
 //! a node extends a suspicion if other reports have just proved false. It does the same for a
-//! member that it has only just heard of, and while the hosts on its network are busy.
+//! member that it has only just heard of, while the hosts on its network are busy, and while the
+//! answers to its requests are coming out of a long queue.
 
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ const MIN_ROUND: Duration = Duration::from_millis(25);
 const EXTENSION: Duration = Duration::from_secs(1);
 /// What a path that hasn't been measured may take, even with two satellite hops.
 const LONGEST_RTT: Duration = Duration::from_secs(2);
+/// The longest extension for a queue of answers, in intervals. Answers can be replayed.
+const QUEUE_INTERVALS: u32 = 10;
 
 #[derive(Debug)]
 struct Suspicion {
@@ -195,11 +198,15 @@ impl Suspicions {
             let for_load = (local_delay(cx) * ROUNDS).min(LONGEST_RTT);
             let ended = *suspicion.rounds_ended.get_or_insert(awake);
             let refutation = suspicion.heard.map_or(awake, |heard| heard + LONGEST_RTT);
+            let behind_answers = cx.last_late_answer.map_or(awake, |arrived| {
+                (arrived + cx.config.interval / 2).min(ended + cx.config.interval * QUEUE_INTERVALS)
+            });
             let extensions = [
                 (ended + for_outage, "another report has just proved false"),
                 (ended + for_load, "a refutation may be as late as recent answers"),
                 (ended + extension_for_distance(cx, peer), "its distance is unknown"),
                 (suspicion.began + round * ROUNDS, "it is farther away than was assumed"),
+                (behind_answers, "its refutation may be queued behind late answers"),
                 (refutation, "a datagram has come from it"),
             ];
             match extensions.into_iter().max_by_key(|(due, _)| *due) {

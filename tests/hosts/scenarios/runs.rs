@@ -1,64 +1,66 @@
-//! Large values cross networks that can't carry a run of datagrams as one packet.
-
-use std::time::Duration;
+//! Bulk data crosses networks that can't carry a run of datagrams as one packet.
 
 use crate::host::Family;
-use crate::network::{HOSTS, LONG, Network};
+use crate::network::{LONG, Network};
 
 const DROP_RUNS: &str = "meta length > 1500 counter name caught drop";
-const ROUNDS: u64 = 20;
+/// One host gets all the data, because runs only go to a receiver that takes it quickly.
+const PAIR: [usize; 2] = [0, 1];
+const SMALL: usize = 50_000;
+const BULK: usize = 6_000_000;
+/// The runs of a few windows can be on their way before the first loss is noticed.
+const MOST_LOST: u64 = 32;
 
 pub fn runs(name: &str, family: Family) {
     let rule = [DROP_RUNS.to_owned()];
     let mut network = Network::new(name, family);
-    network.start_all();
-    let plain = spread_large_values(&mut network);
+    network.setup.is_for_bulk = true;
+    for index in PAIR {
+        network.start(index);
+    }
+    network.agree(&PAIR, LONG);
 
     // The sender gets an error, and sends the datagrams one by one.
-    for host in &network.hosts {
-        host.set_rules(&[], &rule);
+    network.hosts[0].set_rules(&[], &rule);
+    for _ in 0..10 {
+        transfer(&mut network, SMALL);
     }
-    let outgoing = spread_large_values(&mut network);
-    assert!(caught(&network) > 0, "nobody has sent a run");
+    assert_eq!(network.hosts[0].packets("caught"), 0, "a path without proof has had a run");
+    transfer_until_caught_at(&mut network, 0);
 
     // The kernel refuses a run whose datagrams it would have to fragment. IPv6 needs 1,280 bytes.
-    for host in &network.hosts {
-        host.remove_rules();
-        host.set_mtu(if family == Family::V4 { 800 } else { 1_280 });
+    network.hosts[0].remove_rules();
+    for index in PAIR {
+        network.hosts[index].set_mtu(if family == Family::V4 { 800 } else { 1_280 });
     }
-    let small_mtu = spread_large_values(&mut network);
+    transfer(&mut network, BULK);
 
     // The sender only learns of this from the requests for what is missing.
-    for host in &network.hosts {
-        host.set_mtu(1_500);
-        host.set_rules(&rule, &[]);
+    for index in PAIR {
+        network.hosts[index].set_mtu(1_500);
     }
-    let incoming = spread_large_values(&mut network);
-    let lost = caught(&network);
-    // Without a pause, every transfer would lose at least one.
-    let transfers = ROUNDS * (HOSTS as u64 - 1);
-    assert!((1..transfers / 2).contains(&lost), "{lost} runs were dropped");
+    network.hosts[1].set_rules(&rule, &[]);
+    transfer_until_caught_at(&mut network, 1);
+    let lost = network.hosts[1].packets("caught");
+    assert!(lost <= MOST_LOST, "{lost} runs were dropped");
+    transfer(&mut network, BULK);
+    assert_eq!(network.hosts[1].packets("caught"), lost, "the runs haven't paused");
 
-    for host in &mut network.hosts {
-        assert_eq!(host.figures().send_errors, 0);
-    }
-    network.say(&format!(
-        "{ROUNDS} values of 50 kB spread in {plain:.2?}, {outgoing:.2?} with a firewall at the \
-         sender, {small_mtu:.2?} with a small MTU, and {incoming:.2?} with a firewall at the \
-         receiver, which dropped {lost} runs"
-    ));
+    assert_eq!(network.hosts[0].figures().send_errors, 0);
+    network.say(&format!("values of 6 MB arrive past a firewall that dropped {lost} runs"));
 }
 
-fn spread_large_values(network: &mut Network) -> Duration {
-    let all = network.all();
-    network.agree(&all, LONG);
-    let spread = |round: u64| {
-        network.hosts[0].set("large", &format!("{round:05}").repeat(10_000));
-        network.agree(&all, LONG)
-    };
-    (0..ROUNDS).map(spread).sum()
+/// A busy machine may be too slow for runs, so this can take several values.
+fn transfer_until_caught_at(network: &mut Network, host: usize) {
+    network.until("a run meets the firewall", 3 * LONG, |network| {
+        transfer(network, BULK);
+        if network.hosts[host].packets("caught") > 0 { Ok(()) } else { Err("none has".to_owned()) }
+    });
 }
 
-fn caught(network: &Network) -> u64 {
-    network.hosts.iter().map(|host| host.packets("caught")).sum()
+fn transfer(network: &mut Network, size: usize) {
+    let before = network.hosts[0].written.get("large");
+    let letter = if before.is_some_and(|it| it.starts_with('a')) { "b" } else { "a" };
+    network.hosts[0].set("large", &letter.repeat(size));
+    network.agree(&PAIR, LONG);
 }

@@ -11,4 +11,5 @@ mod partitions;
 mod ping;
 mod round_trips;
 mod sick_members;
+mod slowdowns;
 mod suspicion;
