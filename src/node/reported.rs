@@ -158,7 +158,10 @@ impl<V: Item> Reported<V> {
         if difference != Difference::None {
             let old = old.cloned();
             self.take_note(difference, key, old.as_ref(), current, now);
-            self.restore(key, current.filter(|_| difference != Difference::Removed));
+            match current.filter(|_| difference != Difference::Removed) {
+                Some(current) => self.items.insert(key.clone(), current.clone()),
+                None => drop(self.items.remove(key)),
+            }
             self.edits += 1;
         }
         change.map(|change| Changes::One(Some(change)))

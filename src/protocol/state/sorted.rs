@@ -247,7 +247,7 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
     /// Returns the wanted items from `start` on, for as long as their keys are `within` some range.
     ///
     /// A chunk whose first and last keys are wanted is shared with this map, and so may bring
-    /// unwanted keys with it. The others are filtered.
+    /// unwanted keys with it. The others are filtered. No key outside the range may be wanted.
     pub(crate) fn part<Q: Ord + ?Sized>(
         &self,
         start: &Q,
@@ -260,12 +260,12 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         let mut chunks = Vec::new();
         for chunk in self.chunks().iter().skip(self.search(start).chunk) {
             let (Some((first, _)), Some((last, _))) = (chunk.first(), chunk.last()) else { break };
-            if first.borrow() > start && !within(first) {
-                break;
-            }
             if is_wanted(first) && is_wanted(last) {
                 chunks.push(chunk.clone());
                 continue;
+            }
+            if first.borrow() > start && !within(first) {
+                break;
             }
             let mut wanted =
                 Vec::from_iter(chunk.iter().filter(|(key, _)| is_wanted(key)).cloned());
