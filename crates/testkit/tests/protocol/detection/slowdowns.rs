@@ -51,6 +51,8 @@ fn transfers_on_a_fast_network_do_not_delay_a_detection() {
     each_seed(|sim| {
         let rng = &mut seeded_rng(1);
         let nodes = warmed_up(sim, 3, rng);
+        // Observers are more patient until they have had 50 heartbeats.
+        sim.run_for(secs(60));
         let victim = nodes[2].addr();
         sim.engine().crash(victim);
         // The detector takes up to 2.28 s on a quiet network.
@@ -60,4 +62,22 @@ fn transfers_on_a_fast_network_do_not_delay_a_detection() {
         }
         assert!(nodes[..2].iter().all(|node| live_peers(node).len() == 1));
     });
+}
+
+#[test]
+fn slow_link_of_a_writer_does_not_delay_the_detection_of_another_member() {
+    for seed in 1..=sized(6, 100) {
+        let sim = unchecked_sim(seed);
+        let rng = &mut seeded_rng(seed);
+        let nodes = warmed_up(&sim, 4, rng);
+        let victim = nodes[3].addr();
+        sim.engine().crash(victim);
+        sim.run_for(secs(1));
+        sim.set_links(nodes[0].addr(), SLOW, Link::UNLIMITED);
+        write_large_value(&nodes[0], rng);
+        sim.run_for(ms(1_500));
+        for node in &nodes[1..3] {
+            assert!(!live_peers(node).contains(&victim), "seed {seed}");
+        }
+    }
 }
