@@ -20,7 +20,7 @@ tests:
           - exp_labels: {severity: warning, job: shop, pattern: "cmd:pdf"}
             exp_annotations:
               summary: "Calls for cmd:pdf find no provider"
-              description: "`grapevine services` says who offered it last. Start a provider, or if it is gone for good, run `grapevine retire`."
+              description: "`grapevine services` says who offered it last. Start a provider, or stop its callers. A fallback or `grapevine retire` would let the general action run these calls."
       - {eval_time: 8m, alertname: GrapevineActionFails}
       - {eval_time: 11m15s, alertname: GrapevineActionAbsent}
       - {eval_time: 11m30s, alertname: GrapevineActionFails}
@@ -123,4 +123,4 @@ tests:
           - exp_labels: {severity: warning, job: shop, room: records}
             exp_annotations:
               summary: "The room for records is 85% full"
-              description: "Run `grapevine retire` for the absent patterns in `grapevine services` that are gone for good, or end the drains in `grapevine members` that you no longer need."
+              description: "Run `grapevine retire` for the absent patterns in `grapevine services` whose calls the general action may run, or end the drains in `grapevine members` that you no longer need."

@@ -5,6 +5,7 @@ is scraped at another moment.
 """
 
 import json
+import re
 import subprocess
 import sys
 import tempfile
@@ -228,13 +229,39 @@ def tests(interval):
             yield outage(scenario, start, 300, interval, expectations)
 
 
+def late_rules():
+    """Returns rules that can't see a sample until four seconds after its time, as with slow scrapes.
+
+    Selectors with an offset look further back than that anyway.
+    """
+    selector = rf"{PREFIX}\w+(\[\w+\])?(?![\w\[{{]| offset)"
+    return re.sub(selector, r"\g<0> offset 4s", RULES.read_text())
+
+
+def late_tests():
+    """Only the first member takes part, whose scrapes begin just as the rules are evaluated."""
+    scenarios = [failing_action, failing_rare_action, refusing_canary, absent_action, unmatched_calls]
+    for scenario in scenarios:
+
+        def activity(second, scenario=scenario):
+            return scenario(second, second >= STARTS[0])[:1]
+
+        expectations = [fired([OUTAGES[scenario]], 0, STARTS[0] + 315)]
+        yield test(f"{scenario.__name__} with late samples", activity, 15, expectations)
+
+
+def run(rules, all_tests):
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "rules.yml").write_text(rules)
+        document = {"rule_files": ["rules.yml"], "evaluation_interval": "15s", "tests": all_tests}
+        file = Path(folder, "tests.yml")
+        file.write_text(json.dumps(document))
+        return subprocess.run(["promtool", "test", "rules", file], check=False).returncode
+
+
 def main():
-    all_tests = [it for interval in INTERVALS for it in tests(interval)]
-    document = {"rule_files": [str(RULES)], "evaluation_interval": "15s", "tests": all_tests}
-    with tempfile.NamedTemporaryFile("w", suffix=".yml") as file:
-        json.dump(document, file)
-        file.flush()
-        return subprocess.run(["promtool", "test", "rules", file.name], check=False).returncode
+    on_time = [it for interval in INTERVALS for it in tests(interval)]
+    return run(late_rules(), list(late_tests())) or run(RULES.read_text(), on_time)
 
 
 if __name__ == "__main__":

@@ -68,9 +68,12 @@ describe("the web page's actions", () => {
     await assert.rejects(agent.request({ do: 'act', message: 'z:broken' }))
     await shows('#actions', /^z:broken.*100% fail.*y:slow.*\d{4} ms.*x:fast.*not advertised.*a:0/s)
     assert.equal((await page.$$('#actions tr')).length, 100)
+    await agent.serve(['zz:hung'], { delay: 600_000 })
+    agent.request({ do: 'act', message: 'zz:hung', timeout_ms: 600_000 }).catch(() => {})
+    await shows('#actions', /^z:broken.*zz:hung.*y:slow/s)
 
     await enter('#action', 'd: 499')
-    await shows('#actions-count', /^1 of 2003$/)
+    await shows('#actions-count', /^1 of 2004$/)
     await page.select('#action-state', 'absent')
     await shows('#actions-hint', /None of the matching actions is absent/)
     await enter('#action', 'y:slwo')

@@ -81,6 +81,63 @@ describe("the web page's summary", () => {
     await shows('#counts', /absent action with no calls at this agent\s+1/)
   })
 
+  /**
+   * Starts a caller, a fallback, and a canary that refuses a call.
+   * @param {import('node:test').TestContext} t
+   */
+  async function withRefusingCanary(t) {
+    const agent = await startAgent(t, { name: 'api' })
+    const fallback = await startProvider(t, 'fallback', agent)
+    await fallback.serve(['cmd:pay'], { fallback: true })
+    const canary = await startProvider(t, 'canary', agent)
+    await canary.serve([CANARY], { error: { message: 'busy', not_run: true } })
+    const tab = await open(t, agent)
+    for (const pattern of ['cmd:pay', CANARY]) await tab.shows(row(pattern), /served/)
+    await agent.request({ do: 'act', message: CANARY })
+    await tab.shows('#health.warning', /calls are moving to a fallback/)
+    return { agent, fallback, canary, ...tab }
+  }
+
+  test('warns while a canary refuses its calls, but not once it is drained or has stopped', async (t) => {
+    const { agent, canary, shows, onPhone } = await withRefusingCanary(t)
+    await shows('#actions tr', /acme.*calls move to a fallback.*\/s moved/s)
+    await shows('#counts', /action whose calls move to a fallback\s+1/)
+    await onPhone('moving')
+    agent.run(['drain', 'canary'])
+    await shows('#health.good', /joined$/)
+    agent.run(['undrain', 'canary'])
+    await shows('#health.warning', /moving/)
+    canary.run(['leave'])
+    await shows('#health.good', /joined$/)
+    await agent.request({ do: 'act', message: CANARY })
+    await shows('#counts', /^(?!.*(absent|failing|move))/s)
+  })
+
+  test('blames the fallback that has died, rather than the canary that had ended', async (t) => {
+    const { agent, fallback, canary, shows } = await withRefusingCanary(t)
+    await startAgent(t, { name: 'bystander', seed: agent.peer })
+    canary.run(['leave'])
+    await shows('#health.good', /joined$/)
+    await agent.request({ do: 'act', message: CANARY })
+    await fallback.kill()
+    await shows('#counts', /failed\s+1/)
+    await shows('#health.warning', /joined$/)
+    await assert.rejects(agent.request({ do: 'act', message: CANARY }), /act_not_found/)
+    await shows('#actions tr', /^cmd:pay\W+down.*last offered by fallback/s)
+  })
+
+  test('marks the provider that fails every call, and sorts the others by name', async (t) => {
+    const agent = await startAgent(t, { name: 'api' })
+    for (const name of ['c', 'a', 'broken', 'b']) {
+      const error = name === 'broken' ? { message: 'no' } : undefined
+      await (await startProvider(t, name, agent)).serve(['cmd:pay'], { error })
+    }
+    const { shows } = await open(t, agent)
+    await shows(row('cmd:pay'), /a, b, broken, c/)
+    for (let n = 0; n < 300; n++) await agent.request({ do: 'act', message: 'cmd:pay' }).catch(() => {})
+    await shows(row('cmd:pay'), /broken \(ejected\), a, b, c/)
+  })
+
   test('warns of stale keys after a restart without peers', async (t) => {
     const options = { name: 'a', 'data-dir': directory(t) }
     const agent = await startAgent(t, options)

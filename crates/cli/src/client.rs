@@ -303,7 +303,10 @@ impl Client {
 
     /// The failure to report when the agent has closed the connection.
     pub fn gone(&self) -> Failure {
-        self.unanswered(format!("the agent at {} has stopped", self.path.display()))
+        let path = self.path.display();
+        self.unanswered(format!(
+            "the agent at {path} has stopped, or has dropped this client for reading too slowly"
+        ))
     }
 
     fn broken(&self, error: &io::Error) -> Failure {

@@ -106,8 +106,15 @@ impl Core {
             return Some("it can reach none of its seeds".to_owned());
         }
         // Peers that have left count too, because they may have come back out of reach.
-        let peer = self.peers().next().map(|(peer, _)| peer).or(self.joiner.former_peer())?;
-        Some(format!("it is out of touch with {peer} (if that is gone for good, `forget` it)"))
+        let mut peers = self.peers().map(|(peer, _)| peer);
+        let peer = peers.next().or(self.joiner.former_peer())?;
+        Some(match peers.count() {
+            0 => format!("it is out of touch with {peer} (if that is gone for good, `forget` it)"),
+            more => format!(
+                "it is out of touch with {peer} and {more} more (`forget` those that are gone for \
+                 good)"
+            ),
+        })
     }
 
     /// Handles the result of looking up a seed from [`Output::resolve`].

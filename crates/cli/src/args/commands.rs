@@ -243,7 +243,8 @@ pub enum Command {
     ///
     /// The cluster records each pattern that hides another action. While such a pattern has no
     /// provider, its calls fail, unless the next best action is a fallback. Retiring the pattern
-    /// lets less specific actions take them.
+    /// lets less specific actions run them, and the command prints which. If they must not, as with
+    /// a dry run, stop the callers and leave the pattern absent.
     ///
     /// Current providers keep serving the pattern, but one that starts later undoes the retirement.
     /// So run this after the last provider has stopped and, to avoid failed calls, also before.

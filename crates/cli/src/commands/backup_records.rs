@@ -1,6 +1,8 @@
 //! Saves and restores the records of patterns, which a backup carries apart from its keys.
 
-use grapevine_cluster::support::ROUTES_PREFIX;
+use std::collections::BTreeMap;
+
+use grapevine_cluster::support::{ROUTES_PREFIX, acts};
 use grapevine_service::{ImportedRecords, Pattern, Record};
 
 use super::write::Writer;
@@ -8,7 +10,7 @@ use super::{PART_BYTES, note};
 use crate::client::{Client, Field, error_reply, field_of};
 use crate::failure::Failure;
 use crate::json_text::Object;
-use crate::plain::printable;
+use crate::plain::printable_json;
 use crate::protocol::ReplyError;
 use crate::protocol::shared::ExportedEntry;
 
@@ -71,16 +73,15 @@ pub fn describe(reply: &Object) -> Vec<String> {
     if no_room > 0 {
         note(&format!(
             "there is no room for {no_room} of the records, so their patterns may be unprotected; \
-             retire the patterns that are gone for good, and repeat the import"
+             retire the patterns whose calls a general action may run, and repeat the import"
         ));
     }
     added.sort();
     added.dedup();
     let mut lines = Vec::from_iter(added.iter().map(how_to_retire));
     if skipped > 0 {
-        lines.push(format!(
-            "skipped {skipped} of the records, which the cluster has or has removed"
-        ));
+        let noun = if skipped == 1 { "record" } else { "records" };
+        lines.push(format!("skipped {skipped} {noun} that the cluster has or has removed"));
     }
     lines
 }
@@ -116,10 +117,15 @@ fn report(error: &Object, reply: &mut Object) {
 }
 
 fn how_to_retire(pattern: &Pattern) -> String {
-    let text = pattern.to_string();
+    let mut text = pattern.to_string();
+    // Only JSON can escape the characters that mustn't reach a terminal.
+    if text.contains(acts) {
+        text = printable_json(Field::of(&BTreeMap::from_iter(pattern.pairs())).0);
+    }
     let separator = if text.starts_with('-') { "-- " } else { "" };
     let quoted = text.replace('\'', r"'\''");
-    printable(&format!(
-        "added a record; if its pattern is gone for good, run: grapevine retire {separator}'{quoted}'"
-    ))
+    format!(
+        "added a record; to let the general action run its pattern's calls, run: grapevine retire \
+         {separator}'{quoted}'"
+    )
 }

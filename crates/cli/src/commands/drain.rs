@@ -25,7 +25,8 @@ const POLL: Duration = Duration::from_millis(20);
 
 const RUNNING_CALLS: &str = "It may still be running calls. To see them, check RUNNING in `grapevine \
                              stats` on that member, or its metric \
-                             grapevine_service_pattern_requests_in_progress.";
+                             grapevine_service_pattern_requests_in_progress. Both leave out a handler that \
+                             has passed its call's deadline.";
 
 /// Takes a member out of service, and reports what still depends on it.
 pub fn drain(
@@ -66,6 +67,7 @@ pub fn drain(
         Failure::Failed(format!("{name} is drained, but what depends on it is unknown: {problem}"))
     })?;
     reply.insert("sole_patterns", Field::of(&remains.sole_patterns).0);
+    reply.insert("sole_fallbacks", Field::of(&remains.sole_fallbacks).0);
     reply.insert("remaining_keys", Field::of(&remains.remaining_keys).0);
     reply.insert("sole_keys", Field::of(&remains.sole_keys).0);
     reply.insert("same_ip_members", Field::of(&remains.same_ip_members).0);
@@ -86,9 +88,10 @@ pub fn undrain(member: &str, args: &ClientArgs) -> Result<(), Failure> {
 
 /// What still depends on a drained member.
 struct Remains {
-    /// Its patterns that no member in service offers, or offers as a fallback if it does, and
-    /// whose calls no fallback in service takes.
+    /// Its patterns that no member in service offers, and whose calls no fallback in service takes.
     sole_patterns: BTreeSet<String>,
+    /// Its other patterns that no member in service offers as a fallback, although it does.
+    sole_fallbacks: BTreeSet<String>,
     /// Its keys under [`SERVICE_PREFIX`] that it hasn't withdrawn.
     remaining_keys: BTreeSet<String>,
     /// Its keys under that prefix, withdrawn or not, that no member in service has.
@@ -129,12 +132,13 @@ impl Remains {
         };
         let remaining_keys = of_member(&keys);
         let mut sole_patterns = BTreeSet::new();
-        for pattern in &sole("patterns") | &sole("fallbacks") {
+        for pattern in sole("patterns") {
             if !has_fallback_in_service(client, &pattern)? {
                 sole_patterns.insert(pattern);
             }
         }
         Ok(Remains {
+            sole_fallbacks: &sole("fallbacks") - &sole_patterns,
             sole_patterns,
             sole_keys: without_others(&of_member(before) | &remaining_keys, &keys),
             remaining_keys,
@@ -150,7 +154,12 @@ impl Remains {
                 &self.sole_patterns,
             ),
             (
-                "It still has these keys, which weren't announced through an up-to-date agent:",
+                "It is the only fallback for these patterns, so it still gets the calls of absent \
+                 patterns that hide them:",
+                &self.sole_fallbacks,
+            ),
+            (
+                "It still has these keys, because only an agent's announced keys are withdrawn:",
                 &self.remaining_keys,
             ),
             (

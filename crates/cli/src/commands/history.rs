@@ -39,7 +39,11 @@ fn lines(reply: &Object) -> Vec<String> {
         return vec![format!("This agent has no record of exactly this key since {since}.")];
     }
     let mut rows = vec![heading(&["TIME", "MEMBER", "CHANGE", "VERSION", "NOTE", "VALUE"], &[])];
-    rows.extend(changes.iter().map(|change| row(change, "writer")));
+    let mut had_value = false;
+    for change in &changes {
+        rows.push(row(change, "writer", had_value));
+        had_value = change.get("change") == "set";
+    }
     let mut lines = aligned(&rows);
     lines.push(String::new());
     if changes.iter().any(|change| change.get("lost") == true) {
@@ -53,7 +57,7 @@ fn lines(reply: &Object) -> Vec<String> {
 fn lost_lines(reply: &Object) -> Vec<String> {
     let since = plain::time(reply.get("since_ms").as_u64().unwrap_or_default());
     let mut rows = vec![heading(&["TIME", "KEY", "CHANGE", "VERSION", "NOTE", "VALUE"], &[])];
-    rows.extend(reply.objects("changes").map(|change| row(&change, "key")));
+    rows.extend(reply.objects("changes").map(|change| row(&change, "key", true)));
     if rows.len() == 1 {
         let summary = format!("This member has noticed no such loss since {since}.");
         return vec![summary, UNNOTICED.to_owned()];
@@ -65,8 +69,9 @@ fn lost_lines(reply: &Object) -> Vec<String> {
     lines
 }
 
-/// `subject` is the field for the second column.
-fn row(change: &Object, subject: &str) -> Vec<Cell> {
+/// `subject` is the field for the second column. `had_value` says whether the key is known to have
+/// existed before the change, because deleting a missing key is recorded too.
+fn row(change: &Object, subject: &str, had_value: bool) -> Vec<Cell> {
     let text = |field: &str| change.text(field).as_deref().map_or("-".to_owned(), escaped);
     let mut kind = text("change");
     // The other fields would blame the writer of the last value.
@@ -75,6 +80,9 @@ fn row(change: &Object, subject: &str) -> Vec<Cell> {
     }
     if kind == "set" && change.get("has_ttl") == true {
         kind += " with a TTL";
+    }
+    if kind == "deleted" && !had_value {
+        kind += " if it existed";
     }
     if change.get("lost") == true {
         kind += " (lost)";
@@ -97,6 +105,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn deletion_of_a_missing_key_does_not_claim_a_value() {
+        let changes = ["deleted", "set", "deleted", "deleted"].map(|kind| json!({"change": kind}));
+        let lines = lines(&json!({"changes": changes}).into());
+        let doubts = Vec::from_iter(lines[1..5].iter().map(|it| it.contains("if it existed")));
+        assert_eq!(doubts, [true, false, false, true]);
+    }
 
     #[test]
     fn lost_changes_are_marked_and_expiries_name_nobody() {

@@ -11,6 +11,7 @@ pub mod json_output;
 mod keyring;
 mod link;
 mod members;
+mod retire;
 mod route;
 mod scope;
 mod service_stats;
@@ -102,7 +103,7 @@ pub fn run(command: Command) -> Result<(), Failure> {
         Command::Act(args) => services::act(&args),
         Command::ActAll(args) => services::act_all(&args),
         Command::TellAll(args) => services::tell_all(&args),
-        Command::Retire { pattern, client } => services::retire(&pattern, &client),
+        Command::Retire { pattern, client } => retire::run(&pattern, &client),
         Command::Route { pattern, data, client } => route::run(&pattern, data.as_deref(), &client),
         Command::Drain { member, note, ttl, client } => {
             drain::drain(&member, note.as_deref(), ttl, &client)

@@ -36,7 +36,7 @@ fn lines(reply: &Object) -> Vec<String> {
     lines
 }
 
-fn fate(choice: Option<&Object>, goes: &str, fails: &str) -> String {
+pub fn fate(choice: Option<&Object>, goes: &str, fails: &str) -> String {
     let Some(choice) = choice else { return format!("{fails}, because no action takes it") };
     let pattern = text(choice, "pattern");
     let pattern = spelled_out(&pattern);
@@ -49,11 +49,11 @@ fn fate(choice: Option<&Object>, goes: &str, fails: &str) -> String {
     }
 }
 
-fn has_providers(choice: &Object) -> bool {
+pub fn has_providers(choice: &Object) -> bool {
     choice.items("providers").next().is_some()
 }
 
-fn providers(choice: &Object) -> String {
+pub fn providers(choice: &Object) -> String {
     let described = Vec::from_iter(choice.objects("providers").map(|provider| {
         let marks = Vec::from_iter(MARKS.into_iter().filter(|mark| provider.get(mark) == true));
         let name = text(&provider, "name");

@@ -56,7 +56,13 @@ impl Scope {
             return Some(json!({"error": error}).into());
         }
         let advice = self.advice_on_key(client, key, "delete");
-        note(&format!("nothing to delete, because there is no key `{key}`{advice}"));
+        note(&match self {
+            Scope::Members => format!("nothing to delete, because there is no key `{key}`{advice}"),
+            Scope::Shared => format!(
+                "this agent has no key `{key}`, but records the deletion in case a write is still \
+                 on its way{advice}"
+            ),
+        });
         None
     }
 

@@ -36,17 +36,24 @@ pub fn lines(stats: &Value) -> Vec<String> {
 
 /// A table of the calls that the agent has made and received, after an empty line, if it has any.
 pub fn by_pattern<'a>(patterns: impl Iterator<Item = &'a Value>) -> Vec<String> {
-    let numbers = ["CALLED", "FAILED", "MEAN", "RECEIVED", "FAILED", "MEAN", "RUNNING"];
+    let count = |stats: &Value, field: &str| stats[field].as_u64().unwrap_or_default();
+    let counters = ["calls", "requests", "requests_in_progress", "moved_calls"];
+    let used =
+        Vec::from_iter(patterns.filter(|it| counters.iter().any(|name| count(it, name) > 0)));
+    let has_moved_calls = used.iter().any(|stats| count(stats, "moved_calls") > 0);
+    let mut numbers = vec!["CALLED", "FAILED", "MEAN", "RECEIVED", "FAILED", "MEAN", "RUNNING"];
+    if has_moved_calls {
+        numbers.push("MOVED TO FALLBACK");
+    }
     let mut rows = vec![heading(&["CALLS AT THIS AGENT"], &numbers)];
-    for stats in patterns {
-        let running = stats["requests_in_progress"].as_u64();
-        if stats["calls"] == 0 && stats["requests"] == 0 && running.unwrap_or(0) == 0 {
-            continue;
-        }
+    for stats in used {
         let mut row =
             vec![Cell::left(shown_pattern(stats["pattern"].as_str().unwrap_or_default()))];
         row.extend(["call", "request"].into_iter().flat_map(|side| totals(stats, side)));
-        row.push(Cell::right(running.map_or("-".to_owned(), |it| it.to_string())));
+        row.push(Cell::right(count(stats, "requests_in_progress").to_string()));
+        if has_moved_calls {
+            row.push(Cell::right(count(stats, "moved_calls").to_string()));
+        }
         rows.push(row);
     }
     if rows.len() == 1 {

@@ -1,13 +1,12 @@
-//! The `services`, `retire` and `act` commands.
+//! The `services` and `act` commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use grapevine_service::{self as service, CallMessage, Pattern, json};
+use grapevine_service::{self as service, CallMessage, json};
 use serde_json::{Map, Value};
 
-use super::write::{self, ROUTE_TIMEOUT};
-use super::{aligned, heading, json_of, nothing, print, service_stats};
+use super::{aligned, heading, json_of, print, service_stats};
 use crate::args::{ActArgs, CallArgs, ClientArgs};
 use crate::client::{Client, Field, refused, unsent_reply};
 use crate::commands::service_stats::shown_pattern;
@@ -79,15 +78,6 @@ fn table(reply: &Object) -> Vec<String> {
     }
     let calls = listed.iter().filter_map(|pattern| measured.get(&**pattern).copied());
     [aligned(&rows), service_stats::by_pattern(calls)].concat()
-}
-
-/// Retires a pattern on every member.
-pub fn retire(pattern: &str, args: &ClientArgs) -> Result<(), Failure> {
-    let pattern =
-        Pattern::from_typed(pattern).map_err(|error| Failure::Usage(error.to_string()))?;
-    let fields = vec![("pattern", pattern.to_string().into())];
-    let reply = write::run(&args.agent, ROUTE_TIMEOUT, |it| it.write("retire", fields));
-    print(args, reply, refused, nothing)
 }
 
 /// Calls an action, and prints its result.

@@ -14,6 +14,7 @@ use super::discovery::shared_view::SharedView;
 use super::scope::{Scope, is_missing};
 use super::shared_write::{self, failure_of};
 use super::values::Refusal;
+use super::withheld::is_withheld;
 use super::write::Writer;
 use super::{
     PART_BYTES, aligned, backup, backup_records, escaped, history, note, nothing, print,
@@ -88,6 +89,7 @@ fn delete(key: String, if_version: Option<String>, args: &SharedWriteArgs) -> Re
         // With a condition, a missing key is a conflict.
         if if_version.is_none()
             && is_missing(&writer.client.exchange("shared_get", &read)?)
+            && !is_withheld(&mut writer.client, &key)
             && let Some(refusal) = Scope::Shared.explain_delete(&mut writer.client, &key)
         {
             return Ok(refusal);

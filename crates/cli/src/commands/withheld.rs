@@ -61,3 +61,9 @@ fn withheld(client: &mut Client, args: &ClientArgs) -> Result<Vec<ExportedEntry>
     }
     field_of(reply, "entries")
 }
+
+/// Whether the agent is known to withhold this key.
+pub fn is_withheld(client: &mut Client, key: &str) -> bool {
+    let reply = client.request("shared_withheld", &[]).unwrap_or_default();
+    reply.objects("entries").any(|entry| entry.get("key") == key)
+}

@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use grapevine_cluster::{Name, PeerAddr};
 use grapevine_embed::whole_milliseconds;
-use grapevine_service::{Pattern, PatternStats, Service};
+use grapevine_service::{Drained, Pattern, ProviderStats, Service, ServiceStats};
 use serde::Serialize;
 
 use crate::http::pattern_search::PatternSearch;
@@ -53,7 +53,9 @@ pub(super) struct ActionList {
 struct Alarms {
     /// Some of their calls in the period have failed.
     failing: usize,
-    /// They are absent, but their calls in the period have ended without an error.
+    /// Their calls are moving to a fallback.
+    moving: usize,
+    /// They are absent and wanted, but none of their own calls in the period has failed.
     absent: usize,
     /// They are absent, and this agent has had no calls for them in the period.
     uncalled: usize,
@@ -67,9 +69,15 @@ struct Action {
     state: State,
     /// Whether any of its calls in the period has failed.
     failing: bool,
+    /// Whether any of its calls in the period has moved to a fallback, and it still has a provider
+    /// in service.
+    moving: bool,
     /// The fallback that takes its calls while it is absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     stand_in: Option<Pattern>,
+    /// A narrower absent pattern whose calls fail, now that this one has no provider either.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    needed_by: Option<Pattern>,
     calls_in_progress: u64,
     requests_in_progress: u64,
     providers: Vec<Provider>,
@@ -99,14 +107,21 @@ struct Provider {
     fallback: bool,
     /// Whether the action is this agent's, and isn't advertised to other members.
     local: bool,
+    /// Whether this agent has ejected it for the pattern.
+    ejected: bool,
 }
 
 /// Why an action deserves attention, with the most urgent reason first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
+    /// Its absence may be why the calls of another pattern fail.
+    Needed,
     /// By the share of failed calls, in tenths, so that similar actions keep their places.
     Failing(Reverse<u64>),
+    Moving,
     Absent,
+    /// It has calls in progress, but none has ended in the period, so it may hang.
+    Waiting,
     /// By the logarithm of the latency, for the same reason.
     Called(Reverse<u32>),
     Idle,
@@ -118,7 +133,7 @@ impl ActionList {
         let ActionQuery { search, state, expanded } = query;
         let stats = service.stats();
         let failures = since.failures_until(&stats);
-        let mut actions = Actions::read(service, stats.patterns, since, expanded);
+        let mut actions = Actions::read(service, stats, since, expanded);
         let total = actions.len();
         let alarms = Alarms::of(&actions);
 
@@ -149,6 +164,8 @@ impl Alarms {
         for action in actions {
             match action.rank() {
                 Rank::Failing(_) => alarms.failing += 1,
+                Rank::Needed => alarms.absent += 1,
+                Rank::Moving => alarms.moving += 1,
                 Rank::Absent if action.has_calls() => alarms.absent += 1,
                 Rank::Absent => alarms.uncalled += 1,
                 _ => {}
@@ -166,7 +183,7 @@ impl Actions {
     /// Returns every action, sorted by pattern.
     fn read(
         service: &Service,
-        measured: Vec<PatternStats>,
+        measured: ServiceStats,
         since: &Sample,
         expanded: &str,
     ) -> Vec<Action> {
@@ -174,7 +191,7 @@ impl Actions {
         for pattern in service.absent() {
             actions.entry(&pattern).state = State::Absent;
         }
-        for stats in measured {
+        for stats in measured.patterns {
             let action = actions.entry(&stats.pattern);
             action.traffic = since.until(&stats.pattern, Traffic::from(&stats));
             action.failing = action.traffic.error_percent() > 0;
@@ -185,41 +202,68 @@ impl Actions {
                 action.state = State::Absent;
             }
         }
-        actions.add_providers(service, expanded);
+        actions.add_providers(service, &measured.providers);
         for pattern in service.retired() {
             actions.entry(&pattern).state = State::Retired;
         }
         for action in actions.0.values_mut().filter(|action| action.state == State::Absent) {
             action.stand_in = service.stand_in_for(&action.pattern);
         }
-        let is_current = |action: &Action| action.state != State::Gone || action.has_calls();
-        actions.0.into_values().filter(is_current).collect()
+        actions.mark_lost_fallbacks();
+        actions.0.retain(|_, action| action.state != State::Gone || action.has_calls());
+        for action in actions.0.values_mut() {
+            action.list_providers(expanded);
+        }
+        actions.0.into_values().collect()
     }
 
-    fn add_providers(&mut self, service: &Service, expanded: &str) {
+    /// Marks a pattern as absent if it has just gone, and the calls of a narrower absent pattern
+    /// fail. Those calls never count as its own, but its providers may have been their fallback.
+    fn mark_lost_fallbacks(&mut self) {
+        let failing = self.0.values().filter(|it| it.state == State::Absent && it.failing);
+        let failing = Vec::from_iter(failing.map(|action| action.pattern.clone()));
+        for action in self.0.values_mut().filter(|action| action.state == State::Gone) {
+            action.needed_by = failing.iter().find(|it| it.is_within(&action.pattern)).cloned();
+            if action.needed_by.is_some() {
+                action.state = State::Absent;
+            }
+        }
+    }
+
+    fn add_providers(&mut self, service: &Service, called: &[ProviderStats]) {
         let node = service.node();
         let own_peer = Some(node.addr());
+        let drained = Drained::all(node);
         let mut unadvertised = service.patterns();
         for info in service.services() {
             if info.peer == own_peer {
                 unadvertised.retain(|pattern| info.patterns.binary_search(pattern).is_err());
             }
+            let stats = called.iter().find(|stats| stats.addr == info.addr);
+            let is_drained = info.name.as_ref().is_some_and(|name| drained.contains_key(name));
             for pattern in &info.patterns {
-                self.entry(pattern).add_provider(expanded, || Provider {
+                let provider = Provider {
                     name: info.name.as_ref().map_or_else(|| info.addr.clone(), Name::to_string),
                     peer: info.peer,
                     fallback: info.fallbacks.binary_search(pattern).is_ok(),
                     local: false,
-                });
+                    ejected: stats.is_some_and(|stats| stats.ejected.contains(pattern)),
+                };
+                let action = self.entry(pattern);
+                action.add_provider(provider);
+                action.moving |= action.traffic.moved > 0 && !is_drained;
             }
         }
         for pattern in &unadvertised {
-            self.entry(pattern).add_provider(expanded, || Provider {
+            let action = self.entry(pattern);
+            action.add_provider(Provider {
                 name: node.name().to_string(),
                 peer: own_peer,
                 fallback: false,
                 local: true,
+                ejected: false,
             });
+            action.moving |= action.traffic.moved > 0;
         }
     }
 
@@ -229,7 +273,9 @@ impl Actions {
             id: format!("{:x}", BuildHasherDefault::<DefaultHasher>::new().hash_one(pattern)),
             state: State::Gone,
             failing: false,
+            moving: false,
             stand_in: None,
+            needed_by: None,
             calls_in_progress: 0,
             requests_in_progress: 0,
             providers: Vec::new(),
@@ -241,13 +287,18 @@ impl Actions {
 }
 
 impl Action {
-    fn add_provider(&mut self, expanded: &str, provider: impl FnOnce() -> Provider) {
+    fn add_provider(&mut self, provider: Provider) {
         self.state = State::Served;
         self.provider_count += 1;
-        let limit = if self.id == expanded { EXPANDED_PROVIDERS } else { PROVIDERS };
-        if self.providers.len() < limit {
-            self.providers.push(provider());
-        }
+        self.providers.push(provider);
+    }
+
+    /// Sorts the providers by name, with the ejected ones first, and cuts the list off.
+    fn list_providers(&mut self, expanded: &str) {
+        self.providers.sort_by(|one, other| {
+            other.ejected.cmp(&one.ejected).then_with(|| one.name.cmp(&other.name))
+        });
+        self.providers.truncate(if self.id == expanded { EXPANDED_PROVIDERS } else { PROVIDERS });
     }
 
     fn has_calls(&self) -> bool {
@@ -258,8 +309,11 @@ impl Action {
 
     fn rank(&self) -> Rank {
         match (self.state, self.traffic.latency_us()) {
+            _ if self.needed_by.is_some() => Rank::Needed,
             _ if self.failing => Rank::Failing(Reverse(self.traffic.error_percent() / 10)),
+            _ if self.moving => Rank::Moving,
             (State::Absent, _) if self.stand_in.is_none() => Rank::Absent,
+            (_, None) if self.has_calls() => Rank::Waiting,
             (_, Some(latency)) => Rank::Called(Reverse(latency.max(1).ilog2())),
             (State::Retired, None) => Rank::Retired,
             (_, None) => Rank::Idle,

@@ -15,7 +15,7 @@ pub(super) struct PatternSearch {
 
 /// A part of the search.
 struct Term {
-    /// It is in lowercase.
+    /// It is [`normalized`].
     text: String,
     is_whole_pair: bool,
 }
@@ -25,8 +25,7 @@ impl PatternSearch {
         text: &str,
         known: impl Iterator<Item = &'a Pattern> + Clone,
     ) -> PatternSearch {
-        let parts: Vec<&str> = text.split([':', '=']).map(str::trim).collect();
-        let compact = parts.join(":").to_lowercase();
+        let compact = normalized(text);
         let terms = compact.split(|it: char| it.is_whitespace() || it == ',');
         let term = |text: &str| {
             let mut pairs = known.clone().flat_map(lowercase_pairs);
@@ -70,7 +69,13 @@ fn has_term(pattern: &Pattern, term: &Term) -> bool {
 }
 
 fn lowercase_pairs(pattern: &Pattern) -> impl Iterator<Item = String> {
-    pattern.pairs().map(|(key, value)| format!("{key}:{value}").to_lowercase())
+    pattern.pairs().map(|(key, value)| normalized(&format!("{key}:{value}")))
+}
+
+/// Ignores case, and lets people write `=` for `:`. It applies to patterns too, because a value may
+/// contain either.
+fn normalized(text: &str) -> String {
+    Vec::from_iter(text.split([':', '=']).map(str::trim)).join(":").to_lowercase()
 }
 
 #[cfg(test)]
@@ -93,6 +98,7 @@ mod tests {
         }
         assert!(finds("role:svc", "role:svc1"));
         assert!(finds("{}", "{}"));
+        assert!(finds("id=7", "cmd:find,query:\"id=7\""));
         assert!(finds("to:\"a, b\"", "cmd:send,to:\"a, b\""));
     }
 }

@@ -11,8 +11,6 @@ use crate::http::values::listed;
 
 /// The maximum number of shared keys in a response.
 const ENTRIES: usize = 200;
-/// How many keys are searched for a suggestion.
-const SEARCHED: usize = 2_000;
 
 #[derive(Serialize)]
 pub(super) struct SharedList<'a> {
@@ -63,9 +61,7 @@ fn ending(shared: &SharedKeys, key: &str) -> Option<PastKind> {
 
 fn similar(shared: &SharedKeys, prefix: &str) -> Option<Key> {
     let wanted = prefix.trim_matches(['*', '/', '"', '\'']).to_lowercase();
-    let all = shared.snapshot_so_far("");
-    all.entries()
-        .take(SEARCHED)
-        .map(|entry| entry.key)
-        .find(|key| key.to_lowercase().contains(&wanted))
+    let mut all = shared.snapshot_so_far("");
+    all.retain(|key| key.to_lowercase().contains(&wanted));
+    all.entries().next().map(|entry| entry.key)
 }

@@ -42,6 +42,8 @@ pub(super) struct Traffic {
     /// The calls received from other members.
     #[serde(skip_serializing_if = "Calls::is_empty")]
     pub(super) received: Calls,
+    /// The calls that went on to a fallback, although the pattern had a provider in service.
+    pub(super) moved: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
@@ -119,6 +121,7 @@ impl Traffic {
         Some(Traffic {
             made: self.made.minus(&earlier.made)?,
             received: self.received.minus(&earlier.received)?,
+            moved: self.moved.checked_sub(earlier.moved)?,
         })
     }
 }
@@ -130,6 +133,7 @@ impl From<&PatternStats> for Traffic {
         Traffic {
             made: calls(stats.calls, stats.call_errors, stats.call_time),
             received: calls(stats.requests, stats.request_errors, stats.request_time),
+            moved: stats.moved_calls,
         }
     }
 }

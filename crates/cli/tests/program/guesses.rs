@@ -37,7 +37,7 @@ fn commands_that_find_nothing_give_advice() {
         ("shared delete config/*", 1, "grapevine shared list config/"),
         ("shared delete config", 0, "grapevine shared list config/"),
         ("delete service/w", 0, "nothing to delete"),
-        ("shared delete config/l", 0, "nothing to delete"),
+        ("shared delete config/l", 0, "has no key `config/l`, but records the deletion"),
     ] {
         let ended = agent.run(&words(command));
         assert_eq!(ended.status, Some(status), "{command}: {ended:?}");

@@ -103,15 +103,16 @@ pub(crate) fn initiate(
         // Wait for an answer before sending the first request. The OS accepts connections even for
         // a hung provider, and a call that hasn't been sent can still fail over.
         sockets::write_by(stream, &EMPTY_LINE, deadline)?;
-        let refused =
-            "it refused a connection without encryption; give both nodes the same keys, or none";
+        let refused = "it is stopping or overloaded, or has refused a connection without encryption; if \
+             that goes on, give both nodes the same keys, or none";
         sockets::read_by(stream, &mut [0; EMPTY_LINE.len()], deadline)
             .map_err(|error| explain(error, refused))?;
         return Ok(Handshake { is_with_node: true, ..Handshake::plain(stream, version, &[]) });
     };
     sockets::write_by(stream, &hello, deadline)?;
     let mut answer = [0; MESSAGE_BYTES];
-    let refused = "it refused the handshake; check that the encryption keys and cluster name match";
+    let refused = "it is stopping or overloaded, or has refused the handshake; if that goes on, check \
+                   that the encryption keys and cluster name match";
     sockets::read_by(stream, &mut answer, deadline).map_err(|error| explain(error, refused))?;
     let Some((session, protection)) = initiator.finish(&answer) else {
         return Err(io::Error::new(

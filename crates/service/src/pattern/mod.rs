@@ -18,7 +18,7 @@ use serde::ser::{Serialize, Serializer};
 use serde_json::{Map, Value};
 
 use crate::json::shown_key;
-use crate::pattern::compare::{Compared, as_text, covers, value_matches};
+use crate::pattern::compare::{Compared, as_text, covers, overlap, value_matches};
 
 /// The maximum number of pairs in a pattern.
 pub(crate) const MAX_PAIRS: usize = 64;
@@ -142,11 +142,27 @@ impl Pattern {
         message.pattern_keys().unwrap_or_default().iter().all(|key| self.compared(key).is_some())
     }
 
-    /// Returns whether every message that matches this pattern also matches `outer`.
-    pub(crate) fn is_within(&self, outer: &Pattern) -> bool {
+    /// Returns whether every message that matches this pattern also matches `outer`. Not public API.
+    #[doc(hidden)]
+    pub fn is_within(&self, outer: &Pattern) -> bool {
         outer
             .pairs()
             .all(|(key, allowed)| self.compared(key).is_some_and(|value| covers(allowed, &value)))
+    }
+
+    /// Returns whether the two patterns share a key, and this one wins some messages that match
+    /// both, although its own message doesn't match `other`. Not public API.
+    #[doc(hidden)]
+    pub fn hides_in_part(&self, other: &Pattern) -> bool {
+        other.pairs().any(|(key, _)| self.compared(key).is_some())
+            && self.is_compatible_with(other)
+            && matcher::precedence(self, other).is_lt()
+            && !self.is_within(other)
+    }
+
+    /// Returns whether a message can match both patterns.
+    pub(crate) fn is_compatible_with(&self, other: &Pattern) -> bool {
+        self.pairs().all(|(key, value)| other.compared(key).is_none_or(|it| overlap(value, &it)))
     }
 
     fn sorted(mut pairs: Vec<(Box<str>, Box<str>)>) -> Pattern {

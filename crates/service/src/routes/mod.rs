@@ -312,7 +312,7 @@ impl Routes {
                 Level::Error,
                 &hidden,
                 "{hidden} may get the calls for {pattern}, because too many patterns are waiting \
-                 for a record; retire the patterns that are gone for good, or declare it as a \
+                 for a record; retire the patterns whose calls it may run, or declare it as a \
                  fallback if it may take these calls"
             );
         }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::pattern::compare::{Compared, overlap};
+use crate::pattern::compare::Compared;
 use crate::pattern::index::{Index, Lead, Outline};
 use crate::pattern::{Pattern, work};
 
@@ -201,11 +201,7 @@ fn is_catch_all(pattern: &Pattern) -> bool {
 
 fn are_rivals(one: &Pattern, other: &Pattern) -> bool {
     work::count();
-    are_compatible(one, other) && one != other
-}
-
-fn are_compatible(one: &Pattern, other: &Pattern) -> bool {
-    one.pairs().all(|(key, value)| other.compared(key).is_none_or(|it| overlap(value, &it)))
+    one.is_compatible_with(other) && one != other
 }
 
 #[cfg(test)]

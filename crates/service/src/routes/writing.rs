@@ -192,9 +192,9 @@ fn explain(shortage: Shortage, room: Room) -> String {
         }
     };
     format!(
-        "{cause}; use `grapevine retire` on the patterns that are gone for good, which `grapevine \
-         shared list grapevine/.routes/` shows, or declare the action as a fallback if it may take \
-         these calls"
+        "{cause}; use `grapevine retire` on the patterns whose calls a general action may run, which \
+         `grapevine shared list grapevine/.routes/` shows, or declare the action as a fallback if it \
+         may take these calls"
     )
 }
 

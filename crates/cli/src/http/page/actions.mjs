@@ -7,14 +7,17 @@ import { dialogIds } from './members.mjs';
 /**
  * @typedef {import('./members.mjs').Member} Member
  * @typedef {{count: number, errors: number, total_us: number}} Calls
- * @typedef {{name: string, peer?: string, fallback: boolean, local: boolean}} Provider
+ * @typedef {{name: string, peer?: string, fallback: boolean, local: boolean, ejected: boolean}} Provider
  *
  * @typedef {object} Action
  * @property {string} pattern
  * @property {string} id
  * @property {string} state
  * @property {boolean} failing
+ * @property {boolean} moving
+ * @property {number} moved
  * @property {string} [stand_in]
+ * @property {string} [needed_by]
  * @property {number} calls_in_progress
  * @property {number} requests_in_progress
  * @property {Provider[]} providers
@@ -30,6 +33,7 @@ import { dialogIds } from './members.mjs';
  * @property {number} absent
  * @property {number} uncalled
  * @property {number} failing
+ * @property {number} moving
  * @property {number} failed_calls
  * @property {number} unmatched_calls
  * @property {number} period_ms
@@ -39,7 +43,7 @@ import { dialogIds } from './members.mjs';
  */
 
 /** @type {Record<string, string>} */
-const SIGNS = { served: '●', failing: '✕', absent: '▲', covered: '○', retired: '○', gone: '○' };
+const SIGNS = { served: '●', failing: '✕', moving: '▲', absent: '▲', covered: '○', retired: '○', gone: '○' };
 // The bars are relative to the slowest action, but stay short if all are faster than this.
 const FULL_BAR_MS = 100;
 
@@ -85,7 +89,7 @@ function unmatchedRow(count, period) {
  * @param {{period: number, slowest: number}} scale
  */
 function actionRow(action, hosts, scale) {
-  const { pattern, made, received } = action;
+  const { pattern, made, received, moved } = action;
   const running = inProgress(action);
   const { status, text } = describe(action);
   return element('tr', { 'data-id': pattern, class: status },
@@ -94,13 +98,16 @@ function actionRow(action, hosts, scale) {
     element('td', {},
       made && callsLine('made', made, scale),
       received && callsLine('received', received, scale),
+      moved > 0 && element('div', { class: 'calls moved' }, rate('moved', moved, scale.period)),
       // The line stays between calls, so that the rows below it don't jump.
-      element('div', { class: 'dim' }, made || received || running ? `in progress: ${running || 'none'}` : whyNoCalls(action))));
+      element('div', { class: 'dim' }, made || received || moved || running ? `in progress: ${running || 'none'}` : whyNoCalls(action))));
 }
 
 /** @param {Action} action */
-function describe({ state, failing, stand_in: standIn }) {
+function describe({ state, failing, moving, stand_in: standIn, needed_by: neededBy }) {
+  if (neededBy) return { status: 'failing', text: `down, so it can't stand in for ${neededBy}` };
   if (failing) return { status: 'failing', text: state === 'served' ? 'calls fail' : `${state}, calls fail` };
+  if (moving) return { status: 'moving', text: 'calls move to a fallback' };
   if (standIn !== undefined) return { status: 'covered', text: `goes to the fallback ${standIn || '{}'}` };
   return { status: state, text: state };
 }
@@ -149,12 +156,13 @@ function providers({ id, providers: named, provider_count: count, last_provider:
  * @param {Provider} provider
  * @param {Hosts} hosts
  */
-function providerItem({ name, peer = '', fallback, local }, hosts) {
+function providerItem({ name, peer = '', fallback, local, ejected }, hosts) {
   const member = hosts.dialogIds.get(peer) ?? peer;
   return element('span', { class: 'provider', 'data-id': `${name} ${peer} ${local}` },
     member ? element('a', { href: `#${encodeURIComponent(member)}`, 'data-member': member }, name) : name,
     fallback && element('span', { class: 'dim' }, ' (fallback)'),
     local && element('span', { class: 'dim' }, ' (not advertised)'),
+    ejected && element('span', { class: 'bad' }, ' (ejected)'),
     hosts.drained.has(peer) && element('span', { class: 'warning' }, ' (drained)'));
 }
 
@@ -178,11 +186,20 @@ function callsLine(direction, calls, { period, slowest }) {
  */
 function rateAndErrors(direction, { count, errors }, period) {
   return [
-    element('span', { class: 'rate', title: `${count} ${direction}` },
-      `${rounded(count * 1000 / period)}/s `, element('span', { class: 'dim' }, direction)),
+    rate(direction, count, period),
     element('span', { class: errors ? 'errors bad' : 'errors dim', title: `${errors} of ${count}` },
       errors ? `${rounded(100 * errors / count)}% fail` : 'none'),
   ];
+}
+
+/**
+ * @param {string} direction
+ * @param {number} count
+ * @param {number} period
+ */
+function rate(direction, count, period) {
+  return element('span', { class: 'rate', title: `${count} ${direction}` },
+    `${rounded(count * 1000 / period)}/s `, element('span', { class: 'dim' }, direction));
 }
 
 /** @param {Calls} calls */

@@ -16,7 +16,7 @@ import { valueCell } from './values.mjs';
 // A shared key whose time is further ahead than this points to a wrong clock.
 const MAX_CLOCK_SKEW = 600_000;
 /** @type {Record<string, string>} */
-const ENDINGS = { deleted: 'was deleted', expired: 'has expired', removed: 'was removed' };
+const ENDINGS = { deleted: 'was deleted, if it ever existed', expired: 'has expired', removed: 'was removed' };
 
 /**
  * @param {string} key
@@ -60,7 +60,7 @@ export async function loadHistory(key) {
   try {
     /** @type {{since_ms: number, changes: Change[]}} */
     const { since_ms: since, changes } = await get('shared/history', { key });
-    for (const change of changes) rows.unshift(await changeRow(key, change));
+    for (const [index, change] of changes.entries()) rows.unshift(await changeRow(key, change, changes[index - 1]));
     const time = new Date(since).toLocaleString();
     info = rows.length
       ? `What has reached this agent since ${time}, newest first. Earlier changes may be missing, and so is any value that was replaced before it arrived.`
@@ -102,16 +102,19 @@ async function sharedRow({ key, value, version, writer, written_ms: written, not
 /**
  * @param {string} key
  * @param {Change} change
+ * @param {Change} [previous]
  */
-async function changeRow(key, { change, value, version, writer, written_ms: written, note, has_ttl: hasTtl, lost }) {
+async function changeRow(key, { change, value, version, writer, written_ms: written, note, has_ttl: hasTtl, lost }, previous) {
   const id = { 'data-id': `${change} ${version}` };
   // These carry the writer and time of the last value, not of its removal.
   if (change === 'expired' || change === 'removed') {
     return element('tr', id, element('td', { colspan: '3' }, change));
   }
+  // Deleting a missing key is recorded too.
+  const isDoubtful = change === 'deleted' && previous?.change !== 'set';
   return element('tr', id,
     element('td', {},
-      `${change} by ${writer}${hasTtl ? ', with a TTL' : ''}`,
+      `${change} by ${writer}${hasTtl ? ', with a TTL' : ''}${isDoubtful ? ', if it existed' : ''}`,
       element('div', { class: 'dim' }, new Date(written).toLocaleString()),
       note && element('div', { class: 'note' }, note),
       lost && element('div', { class: 'bad' }, 'Lost: the next change was made without having seen this one.')),

@@ -38,6 +38,7 @@ export function drawSummary(state, actions) {
     { name: 'left', number: labels.get('left') },
     ...present([{ name: 'drained', number: drained, color: 'warning' }]),
     ...failures,
+    ...present([{ name: `${plural(actions.moving, 'action')} whose calls move to a fallback`, number: actions.moving, color: 'warning' }]),
     ...absenceCounters(actions),
     ...versionCounters(state),
   ];
@@ -48,9 +49,12 @@ export function drawSummary(state, actions) {
 
   const isFailing = failures.length > 0;
   const isWorking = ['joined', 'alone'].includes(health);
-  draw($('health'), HEALTH[health] || health, isFailing && ', and calls are failing');
+  const isMoving = actions.moving > 0;
+  const needsAttention = isMoving || labels.has('failed') || doubted.length > 0 || doubts.length > 0;
+  const trouble = isFailing ? ', and calls are failing' : isMoving && ', and calls are moving to a fallback';
+  draw($('health'), HEALTH[health] || health, trouble);
   if (!isWorking || isFailing) $('health').className = 'bad';
-  else $('health').className = doubted.length || doubts.length ? 'warning' : 'good';
+  else $('health').className = needsAttention ? 'warning' : 'good';
 }
 
 /** @param {ActionList} actions */

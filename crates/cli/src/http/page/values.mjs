@@ -37,7 +37,7 @@ export async function valueCell(start, version, path, query) {
       if (!(error instanceof Refusal && error.status === 404)) throw error;
     }
   }
-  const isLong = start.length > SHORT_VALUE;
+  const isLong = [...start].length > SHORT_VALUE;
   const attributes = { class: 'link', 'data-expand': id, 'aria-expanded': String(Boolean(whole)) };
   const shortened = isLong ? `${[...start].slice(0, SHORT_VALUE).join('').replace(/…$/, '')}…` : start;
   return element('td', isLong && whole ? { class: 'whole' } : {},

@@ -30,8 +30,9 @@ fn pattern_of_a_disconnected_worker_is_absent_until_it_is_retired() {
 
     let error = caller.run(&["retire", "cmd:purge,dry:ture"]).failed();
     assert!(error.contains(DRY), "{error}");
+    let expected = format!("Calls for {DRY} now go to cmd:purge.\n  Providers: {}\n", host.peer);
     for _ in 0..2 {
-        assert_eq!(caller.run(&["retire", "dry:true,cmd:purge"]).done(), "");
+        assert_eq!(caller.run(&["retire", "dry:true,cmd:purge"]).done(), expected);
     }
     for agent in [&host, &caller] {
         until("it is retired", || services(agent)["retired"] == json!([DRY]));
@@ -39,6 +40,35 @@ fn pattern_of_a_disconnected_worker_is_absent_until_it_is_retired() {
         assert!(line_of(agent, DRY).contains("(retired)"));
         assert_eq!(result(&mut agent.connect(), DRY), json!(["general"]));
     }
+}
+
+#[test]
+fn retire_says_what_may_take_the_calls_while_the_pattern_has_a_provider() {
+    let host = serving(&[], &[]);
+    let mut worker = host.connect();
+    for pattern in [DRY, "cmd:purge,scope:all", "cmd:mail", "cmd:purge,dry:true,x:1"] {
+        serve(&mut worker, pattern);
+    }
+    let said = host.run(&["retire", DRY]).done();
+    assert!(said.starts_with("Once its providers") && said.contains("private action"), "{said}");
+    assert!(said.ends_with("one of these:\n  cmd:purge,scope:all\n"), "{said}");
+
+    serve(&mut worker, "cmd:purge");
+    let ended = host.run(&["retire", DRY, "--json"]);
+    assert!(ended.err.contains("go to cmd:purge."), "{ended:?}");
+    let reply: Value = serde_json::from_slice(&ended.out).unwrap();
+    assert_eq!(reply, json!({"ok": true, "known": true}));
+}
+
+#[test]
+fn import_prints_a_command_that_works_for_an_unprintable_pattern() {
+    let host = serving(&[PURGE], &[]);
+    let record = json!({"pattern": "cmd:purge,x:\"a\u{2028}b\"", "hides": "cmd:purge"});
+    let added = import(&host, &json!({"entries": [], "records": [record]}).to_string(), &[]).done();
+    let quoted = added.lines().find_map(|line| line.split_once("grapevine retire ")).unwrap().1;
+    assert!(quoted.is_ascii(), "{quoted}");
+    host.run(&["retire", quoted.trim_matches('\'')]).done();
+    assert_eq!(services(&host).get("absent"), None);
 }
 
 /// A client with its own router would give the pattern's calls to a more general action.
@@ -210,8 +240,7 @@ fn import_neither_restores_nor_counts_records() {
     host.run(&["retire", DRY]).done();
     let ended = host.run(&["shared", "import", file.to_str().unwrap()]);
     assert!(ended.err.contains(ROUTES), "{ended:?}");
-    let expected =
-        "imported 1 key\nskipped 1 of the records, which the cluster has or has removed\n";
+    let expected = "imported 1 key\nskipped 1 record that the cluster has or has removed\n";
     assert_eq!((ended.status, &*ended.out), (Some(0), expected.as_bytes()));
     assert_eq!(services(&host)["retired"], json!([DRY]));
 }

@@ -115,6 +115,24 @@ fn services_and_stats_show_the_calls_and_who_offered_a_pattern_last() {
 }
 
 #[test]
+fn services_shows_the_calls_that_have_moved_to_a_fallback() {
+    let stable = serving(&["cmd:render=true"], &["--fallback", GENERAL]);
+    let canary = serving(&[], &["--seed", &stable.peer]);
+    let mut worker = canary.connect();
+    serve(&mut worker, PDF);
+    knows(&stable, &canary.peer, &[PDF]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| stable.run(&["act", PDF]).done());
+        let call = worker.next_event().unwrap()["call"].clone();
+        let error = json!({"message": "busy", "not_run": true});
+        worker.done(json!({"do": "reply", "call": call, "error": error}));
+    });
+    let shown = stable.run(&["services"]).done();
+    let row = shown.lines().find(|line| line.starts_with(PDF));
+    assert!(shown.contains("MOVED TO FALLBACK") && row.unwrap().ends_with(" 1"), "{shown}");
+}
+
+#[test]
 fn drain_names_the_patterns_that_no_member_in_service_offers() {
     let first = serving(&["cmd:both=true", "cmd:only=true"], &["--name", "first"]);
     let second = serving(&["cmd:both=true"], &["--name", "second", "--seed", &first.peer]);
@@ -133,7 +151,8 @@ fn drain_names_a_pattern_that_only_its_member_offers_as_a_fallback() {
     let second = serving(&["cmd:both=true"], &["--seed", &first.peer]);
     knows(&second, &first.peer, &["cmd:both"]);
     second.run(&["drain", "first", "--ttl", "0s"]).misused();
-    assert!(second.run(&["drain", "first"]).done().contains("can take:\n  cmd:both\nIt may"));
+    let said = second.run(&["drain", "first"]).done();
+    assert!(said.contains("hide them:\n  cmd:both\n") && !said.contains("can take"), "{said}");
 }
 
 #[test]
