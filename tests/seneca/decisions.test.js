@@ -14,11 +14,15 @@ const { Search } = require('../../bindings/node/seneca-search')
 const parse = (text) => new Pattern(parsePattern(text).fields)
 const is = (action, trait) => action.is?.includes(trait) ?? false
 
-/** Seneca's calls have no data or `to`, and its own actions have no workers and are never drained. */
-function applies({ actions, call = {}, data, drains = [] }) {
-  const isPlain = (it) => !it.pin && !is(it, 'vacant') && !is(it, 'refusing') && !drains.includes('here')
+/**
+ * Seneca's calls have no data or `to`, and its own actions have no workers and are never drained.
+ * The agent alone deals with ejections, and with waiting after a refusal.
+ */
+function applies({ actions, call = {}, data, drains = [], lost, expect }) {
+  const isPlain = (it) => !it.pins && !is(it, 'vacant') && !is(it, 'refusing') && !drains.includes('here')
   const hasOptions = Object.keys(call).some((option) => option !== 'made_by')
-  return !data && !hasOptions && actions.every((it) => it.at !== 'here' || isPlain(it))
+  const isUpToAgent = actions.some((it) => is(it, 'ejected') || (is(it, 'refusing') && expect.startsWith('wait')))
+  return !data && !lost && !hasOptions && !isUpToAgent && actions.every((it) => it.at !== 'here' || isPlain(it))
 }
 
 /** Stands in for the agent. Returns the decision without its providers, or an error. */

@@ -216,3 +216,6 @@ impl History {
             .or(problems.map(|problems| ActError::Unreachable { problems }))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -143,3 +143,15 @@ fn shards_move_only_away_from_a_candidate_that_hangs() {
     assert!(!caller.candidates[0].admits(caller.now));
     assert!(caller.candidates[0].admits(caller.now + LONGEST_EJECTION));
 }
+
+/// The standings in the routing table.
+impl Standing {
+    pub(crate) const PROVEN: Standing = Standing::of(0, Status::InService);
+    pub(crate) const FAILING: Standing = Standing::of(u64::MAX, Status::InService);
+    pub(crate) const EJECTED: Standing = Standing::of(u64::MAX, Status::AwaitsProbe);
+    pub(crate) const PROBE_DUE: Standing = Standing::of(u64::MAX, Status::ProbeDue);
+
+    const fn of(failures: u64, status: Status) -> Standing {
+        Standing { window: Tally { calls: WINDOW, failures, timeouts: 0 }, status }
+    }
+}

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use grapevine_cluster::{Name, PeerAddr};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::*;
 use crate::actions::Stance;
 use crate::message::{CallMessage, IntoMessage};
+use crate::outliers::Standing;
 use crate::pattern::Pattern;
 use crate::pattern::matcher::precedence;
 
@@ -32,6 +33,9 @@ struct Row {
     unrecorded: Vec<Pattern>,
     /// The members that are drained.
     drains: Vec<String>,
+    ignores_zones: bool,
+    /// A pattern that is taken to have lost its providers, as `grapevine route` does.
+    lost: Option<Pattern>,
     message: String,
     data: Option<Value>,
     call: Call,
@@ -46,8 +50,12 @@ struct Action {
     at: Name,
     #[serde(default)]
     is: Vec<Trait>,
-    /// The pin behind which a local action is offered.
-    pin: Option<Pattern>,
+    /// The pins behind which a local action is offered.
+    #[serde(default)]
+    pins: Vec<Pattern>,
+    /// How many of this member's calls it has.
+    #[serde(default)]
+    load: u64,
     worker: Option<u64>,
 }
 
@@ -67,6 +75,15 @@ enum Trait {
     InBackoff,
     /// It is in this member's zone.
     Near,
+    /// It has calls, but hasn't answered any for a while.
+    Stalled,
+    /// All of its many recent calls have succeeded.
+    Proven,
+    /// All of them have failed, but it isn't ejected.
+    Failing,
+    Ejected,
+    /// It is ejected, and due for a trial call.
+    ProbeDue,
 }
 
 #[derive(Default, Deserialize)]
@@ -86,6 +103,7 @@ struct Call {
     has_fallback: bool,
     made_by: Vec<Pattern>,
     passed: Vec<Pattern>,
+    passed_here: Vec<Pattern>,
 }
 
 impl Action {
@@ -95,6 +113,27 @@ impl Action {
 
     fn is_here(&self) -> bool {
         self.at == HERE
+    }
+
+    fn names(&self) -> Vec<Pattern> {
+        if self.is(Trait::Private) {
+            Vec::new()
+        } else if self.pins.is_empty() {
+            vec![self.pattern.clone()]
+        } else {
+            self.pins.clone()
+        }
+    }
+
+    fn standing(&self) -> Standing {
+        let standing = self.is.iter().find_map(|it| match it {
+            Trait::Proven => Some(Standing::PROVEN),
+            Trait::Failing => Some(Standing::FAILING),
+            Trait::Ejected => Some(Standing::EJECTED),
+            Trait::ProbeDue => Some(Standing::PROBE_DUE),
+            _ => None,
+        });
+        standing.unwrap_or_default()
     }
 }
 
@@ -124,17 +163,14 @@ fn peer_of(name: &Name) -> Option<PeerAddr> {
 impl Row {
     fn candidates(&self, message: &CallMessage) -> Candidates<Action, Action> {
         let actions = self.actions.iter().filter(|it| it.pattern.accepts(message));
-        let mut local = Vec::from_iter(actions.clone().filter(|it| it.is_here()).map(|it| {
-            let name = it.pin.as_ref().unwrap_or(&it.pattern);
-            Local {
-                action: it.clone(),
-                pattern: it.pattern.clone(),
-                names: Vec::from_iter((!it.is(Trait::Private)).then(|| name.clone())),
-                is_open: !it.is(Trait::Private) && name.matches_fields(message),
-                is_vacant: it.is(Trait::Vacant),
-                is_fallback: it.is(Trait::Fallback),
-                worker: it.worker,
-            }
+        let mut local = Vec::from_iter(actions.clone().filter(|it| it.is_here()).map(|it| Local {
+            action: it.clone(),
+            pattern: it.pattern.clone(),
+            names: it.names(),
+            is_open: it.names().iter().any(|name| name.matches_fields(message)),
+            is_vacant: it.is(Trait::Vacant),
+            is_fallback: it.is(Trait::Fallback),
+            worker: it.worker,
         }));
         local.sort_by(|one, other| precedence(&one.pattern, &other.pattern));
         let mut offers = BTreeMap::<_, Vec<_>>::new();
@@ -159,13 +195,17 @@ impl Row {
         for pattern in &self.call.protected {
             candidates.add_record(pattern.clone());
         }
-        candidates
+        match &self.lost {
+            Some(pattern) => candidates.without(pattern, message),
+            None => candidates,
+        }
     }
 
     fn constraints(&self) -> Constraints<'_> {
         let call = &self.call;
         let destination = match &call.to {
             Some(name) if *name == HERE => Destination::Here,
+            Some(name) if *name == OUTSIDE => Destination::Provider { peer: None, name: None },
             Some(name) => Destination::Provider { peer: peer_of(name), name: Some(name) },
             None if call.incoming => Destination::Incoming { chosen: call.chosen.as_ref() },
             None if call.all => Destination::Here,
@@ -181,20 +221,29 @@ impl Row {
             is_for_observers: call.observers,
             made_by: &call.made_by,
             passed: &call.passed,
-            passed_here: &[],
+            passed_here: &call.passed_here,
         }
     }
 
-    fn outcome(&self) -> String {
+    fn decision(&self) -> Decision<Action, Action> {
+        let message = self.message();
+        choose(&self.candidates(&message), &message, &self.constraints())
+    }
+
+    fn message(&self) -> CallMessage {
         let message = match &self.data {
             Some(data) => (self.message.as_str(), data).into_message(),
             None => self.message.as_str().into_message(),
         };
-        let message = message.unwrap();
-        let candidates = self.candidates(&message);
+        message.unwrap()
+    }
+
+    fn outcome(&self) -> String {
         if !self.call.all {
-            return self.describe(choose(&candidates, &message, &self.constraints()));
+            return self.describe(self.decision());
         }
+        let message = self.message();
+        let candidates = self.candidates(&message);
         let workers = choose_for_workers(&candidates, &message, &self.constraints());
         let describe = |(own, decision): (&Local<_>, _)| {
             format!(
@@ -213,7 +262,10 @@ impl Row {
             Decision::Run(..) => {
                 let picks = Vec::from_iter((0..32).filter_map(|luck| self.pick(&decision, luck)));
                 let Some((route, _)) = picks.first() else {
-                    return "no provider is left".to_owned();
+                    return match decision.routes().find(|route| route.expects_worker()) {
+                        Some(route) => format!("wait for {}", route.pattern),
+                        None => "no provider is left".to_owned(),
+                    };
                 };
                 let names =
                     Vec::from_iter(BTreeSet::from_iter(picks.iter().map(|(_, name)| &**name)));
@@ -239,11 +291,12 @@ impl Row {
             let actions = route.offers().chain(route.own.iter().map(|own| &own.action));
             for action in actions.filter(|it| !is_routed || !it.is(Trait::Vacant)) {
                 places.push((route, action.at.to_string()));
-                prospects.push(Prospect { rank, ..self.prospect(action) });
+                let can_wait = is_routed && route.expects_worker();
+                prospects.push(Prospect { rank, can_wait, ..self.prospect(action) });
             }
         }
         let is_sharded = self.call.shard.is_some();
-        let preferences = Preferences { is_sharded, prefers_zone: true, luck };
+        let preferences = Preferences { is_sharded, prefers_zone: !self.ignores_zones, luck };
         select(&prospects, preferences).map(|index| places.swap_remove(index))
     }
 
@@ -258,6 +311,9 @@ impl Row {
             is_local: action.is_here(),
             is_near: action.is(Trait::Near),
             is_drained: self.drains.contains(&action.at.to_string()),
+            is_stalled: action.is(Trait::Stalled),
+            in_flight: action.load,
+            standing: action.standing(),
             backoff: backoff.unwrap_or_default(),
             weight: self.call.shard.as_ref().map_or(0, |key| action.at.weight(key.as_bytes())),
             mark: marks.into_iter().find(|(it, _)| action.is(*it)).map(|(_, mark)| mark),
@@ -272,4 +328,66 @@ fn calls_are_routed_as_in_the_table() {
     let wrong = rows.iter().filter(|row| row.outcome() != row.expect);
     let wrong = Vec::from_iter(wrong.map(|row| format!("{}: {}", row.rule, row.outcome())));
     assert!(!rows.is_empty() && wrong.is_empty(), "{wrong:#?}");
+}
+
+/// A row in which these members offer the same pattern.
+fn offered_by(actions: &[(&str, &[&str])]) -> Row {
+    let action =
+        |(at, traits): &(&str, &[&str])| json!({"pattern": "cmd:a", "at": at, "is": traits});
+    let actions = Vec::from_iter(actions.iter().map(action));
+    serde_json::from_value(json!({"actions": actions, "message": "cmd:a"})).unwrap()
+}
+
+#[test]
+fn shard_goes_to_the_highest_hash_without_a_preference_for_the_caller_or_its_zone() {
+    let mut row = offered_by(&[(HERE, &[]), ("a", &["near"]), ("b", &[])]);
+    let mut owners = BTreeSet::new();
+    for key in (0..20).map(|number| number.to_string()) {
+        let names = row.actions.iter().map(|action| action.at.clone());
+        let owner = names.max_by_key(|name| name.weight(key.as_bytes())).unwrap();
+        row.call.shard = Some(key);
+        assert_eq!(row.outcome(), format!("run cmd:a at {owner}"));
+        owners.insert(owner);
+    }
+    assert_eq!(owners.len(), 3);
+}
+
+#[test]
+fn equal_providers_get_equal_shares() {
+    let row = offered_by(&[("a", &[]), ("b", &[]), ("c", &[])]);
+    let decision = row.decision();
+    let picks = Vec::from_iter((0..3_000).map(|luck| row.pick(&decision, luck).unwrap().1));
+    for name in ["a", "b", "c"] {
+        let share = picks.iter().filter(|it| *it == name).count();
+        assert!((850..1_150).contains(&share), "{name}: {share}");
+    }
+}
+
+#[test]
+fn route_counts_its_providers() {
+    let counts = |actions: &[(&str, &[&str])]| {
+        let decision = offered_by(actions).decision();
+        let route = decision.route().unwrap();
+        (route.serving(), route.has_replicas())
+    };
+    assert_eq!(counts(&[("a", &[])]), (1, false));
+    assert_eq!(counts(&[("a", &["vacant"])]), (0, false));
+    assert_eq!(counts(&[("a", &[]), (HERE, &[]), ("b", &["vacant"])]), (2, true));
+    assert_eq!(counts(&[("a", &[]), ("b", &["vacant"])]), (1, true));
+}
+
+#[test]
+fn decision_names_its_pattern_unless_nothing_matches() {
+    let rows: Vec<Row> = serde_json::from_str(include_str!("tests.json")).unwrap();
+    for row in rows.iter().filter(|row| !row.call.all) {
+        let decision = row.decision();
+        let pattern = decision.pattern().map(Pattern::to_string);
+        assert_eq!(pattern.is_none(), row.expect == "no match", "{}", row.rule);
+        // A call that moves or runs out of providers still belongs to its first pattern.
+        if let Some(pattern) = pattern
+            && !["fall back", "no provider"].iter().any(|it| row.expect.starts_with(it))
+        {
+            assert!(row.expect.split(' ').any(|word| word == pattern), "{}", row.rule);
+        }
+    }
 }
