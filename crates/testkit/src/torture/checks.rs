@@ -235,14 +235,21 @@ impl Run<'_> {
         let links = self.torture.links.between(reporter.member, reported.member);
         let detection = self.intervals(5) + links.round_trip() * DETECTION_ROUND_TRIPS;
         let separates = |fault: &Fault| fault.separates(reporter.member, reported.member);
+        let is_behind_queue = self.torture.links.cross_shared_queue(
+            reporter.member,
+            reported.member,
+            self.torture.deployment.config.interval,
+        );
         let excuse = if self.faults_since(time - detection).any(separates) {
             Some(Excuse::Unreachable)
         } else if self.are_second_opinions_late(id, other) {
             Some(Excuse::LateSecondOpinion)
         } else if reported.is_foreign() {
             Some(Excuse::MergeThroughSeed)
+        } else if seems_replaced {
+            Some(Excuse::ClockBehind)
         } else {
-            seems_replaced.then_some(Excuse::ClockBehind)
+            is_behind_queue.then_some(Excuse::SharedQueue)
         };
         self.last_false_failure = Some(time);
         let problem = format!("{event:?}, but it was healthy and within reach");

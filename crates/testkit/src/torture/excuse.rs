@@ -17,6 +17,8 @@ pub enum Excuse {
     Unreachable,
     /// Rare; seed 1798919412 has needed it.
     LateSecondOpinion,
+    /// Rare; seed 1799528000040 with 8 nodes has needed it.
+    SharedQueue,
     ClockBehind,
     /// Counts the clocks that were moved by a millisecond for this reason. Rare; seed 1798921346
     /// has needed it.

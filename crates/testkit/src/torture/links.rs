@@ -34,6 +34,8 @@ const SLOWEST_RATE: u64 = 32_000;
 const FAST_RATE: u64 = 1_250_000;
 /// A steady load may fill one part in this many of the slowest link.
 const HEADROOM: f64 = 8.0;
+/// Behind a link with a longer round trip, a publisher may have to send a copy to each peer.
+const FORWARDING_ROUND_TRIP: Duration = ms(600);
 /// Moving a byte may cost this many, because of headers, duplicates and the steady load.
 const BYTES_PER_BYTE: f64 = 4.0;
 /// What `limits.transfer_datagrams` allows by default, however fast a link is.
@@ -164,6 +166,30 @@ impl Links {
     /// The share of a load, given in bytes per second, that the links can carry for good.
     pub(super) fn share_of(&self, load: f64) -> f64 {
         (self.rate() / HEADROOM / load).min(1.0)
+    }
+
+    /// Like [`Links::share_of`], for the messages of one member with this many peers. "Slow links"
+    /// in SHARING_RULES.md states the limit.
+    pub(super) fn share_of_messages(&self, load: f64, host: Option<usize>, peers: usize) -> f64 {
+        let share = self.share_of(load);
+        let Some(publisher) = host else { return share };
+        let others = (0..self.len()).filter(|other| *other != publisher);
+        let round_trip = others.map(|other| self.between(publisher, other).round_trip()).max();
+        if round_trip <= Some(FORWARDING_ROUND_TRIP) {
+            return share;
+        }
+        share.min(self.of(publisher).rate() / BYTES_PER_BYTE / peers as f64 / load)
+    }
+
+    /// Whether two members talk across a slow link that several members share, and whose queue can
+    /// hold a datagram for longer than this.
+    pub(super) fn cross_shared_queue(&self, one: usize, other: usize, time: Duration) -> bool {
+        let pair = self.between(one, other);
+        let has_such_queue = |host: &Access| {
+            let queue = drain_time(host.uplink).max(drain_time(host.downlink));
+            host.mates > 0 && host.rate() < FAST_RATE as f64 && queue > time
+        };
+        !pair.is_one_site() && pair.0.iter().any(has_such_queue)
     }
 
     /// The longest round trip between two members while all queues are empty.

@@ -62,7 +62,10 @@ impl Cluster {
     pub(super) fn publish_for_minutes(&mut self) -> Played {
         let users = self.select(|it| it.subscriber.is_some());
         let wanted = pick(&mut self.rng, [300.0, 400.0, 1_000.0]);
-        let per_second = wanted * self.links.share_of(wanted * SMALL_MESSAGE_BYTES);
+        let publisher = self.processes[&users[1]].host;
+        let peers = self.select(|_| true).len() - 1;
+        let per_second =
+            wanted * self.links.share_of_messages(wanted * SMALL_MESSAGE_BYTES, publisher, peers);
         let length = secs(self.rng.u64(120..180));
         let start = self.now();
         let mut restarts_at = Some(start + length.mul_f64(self.rng.f64()));
