@@ -103,12 +103,10 @@ fn parts(records: &[Record]) -> Vec<Vec<String>> {
     parts
 }
 
-/// Makes the import fail because of its records, unless the agent merely can't import any.
+/// Makes the import fail because of its records.
 fn report(error: &Object, reply: &mut Object) {
-    let code = error.text("code").unwrap_or_default();
-    if code == "unknown_command" {
-        note("this agent can't import the backup's records; upgrade it, and repeat the import");
-    } else if !reply.has("error") {
+    if !reply.has("error") {
+        let code = error.text("code").unwrap_or_default();
         let cause = error.text("message").unwrap_or_default();
         let message = format!("the keys were imported, but some records may be missing: {cause}");
         let error = ReplyError { code: code.into(), message, details: None, not_run: false };

@@ -16,7 +16,7 @@ impl Routes {
     /// Frees a place for another retirement. Hold the lock for writing.
     pub(super) fn make_room_for_retirement(&self) -> Result<(), Error> {
         let before = self.used(Room::Retirements);
-        self.evict_down_to(PLACES - 1)?;
+        self.evict_until_there_is_room()?;
         if self.used(Room::Retirements) < before.max(PLACES) {
             return Ok(());
         }
@@ -27,17 +27,9 @@ impl Routes {
         )))
     }
 
-    /// Deletes retirements that exceed their room. Hold the lock for writing.
-    ///
-    /// Older members count all routes against one limit, so these would block their writes.
-    pub(super) fn evict_excess(&self) {
-        // No other write depends on this, and the next one tries again.
-        let _ = self.evict_down_to(PLACES);
-    }
-
-    fn evict_down_to(&self, places: usize) -> Result<(), Error> {
+    fn evict_until_there_is_room(&self) -> Result<(), Error> {
         for _ in 0..MAX_EVICTIONS {
-            if self.used(Room::Retirements) <= places {
+            if self.used(Room::Retirements) < PLACES {
                 break;
             }
             let Some(pattern) = self.state.lock().records.oldest_evictable().cloned() else {

@@ -27,7 +27,6 @@ impl Routes {
     ) -> Result<(ImportedRecords, Option<SharedWrite>), Error> {
         let _writing = self.writing.lock();
         self.read();
-        self.evict_excess();
         let mut imported = ImportedRecords::default();
         let mut last_write = None;
         for record in records {

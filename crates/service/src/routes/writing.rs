@@ -90,7 +90,6 @@ impl Routes {
         let writing = self.writing.lock();
         self.read();
         let (name, write) = self.drains.begin(member, drain)?;
-        self.evict_excess();
         drop(writing);
         self.confirm(&write).map(|()| name)
     }
@@ -131,7 +130,7 @@ impl Routes {
     /// and the reason.
     fn write_records(&self) -> Result<(), (Record, String)> {
         let count = self.unrecorded();
-        for index in 0..count {
+        for _ in 0..count {
             let _writing = self.writing.lock();
             self.read();
             let Some((record, shortage)) = self.state.lock().next_pending() else { break };
@@ -144,9 +143,6 @@ impl Routes {
                 Ok(()) | Err(Error::Conflict { .. }) => {}
                 Err(Error::Stopped) => break,
                 Err(error) => return Err((record, error.to_string())),
-            }
-            if index == 0 {
-                self.evict_excess();
             }
             self.read();
         }

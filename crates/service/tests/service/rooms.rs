@@ -151,9 +151,13 @@ fn eviction_loses_to_a_write_that_it_has_not_seen() {
         job(1_024)
     });
     plant(&other, &job(0), &json!({"pattern": job(0), "hides": PURGE}));
-    one.import_records(&[], "").unwrap();
-    assert!(!has(&one, &job(0)));
-    network.heal();
+    plant(&one, DRY, &json!({"pattern": DRY}));
+    std::thread::scope(|scope| {
+        // This waits for a confirmation from the other member.
+        scope.spawn(|| one.retire(DRY));
+        until("the table is back within its room", || !has(&one, &job(0)) && !has(&one, &job(1)));
+        network.heal();
+    });
     until("the record wins", || one.absent() == [job(0).parse().unwrap()]);
 }
 
