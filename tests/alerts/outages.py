@@ -230,7 +230,7 @@ def tests(interval):
 
 
 def late_rules():
-    """Returns rules that can't see a sample until four seconds after its time, as with slow scrapes.
+    """Returns rules that only see a sample four seconds after its time, as with slow scrapes.
 
     Selectors with an offset look further back than that anyway.
     """
@@ -240,8 +240,8 @@ def late_rules():
 
 def late_tests():
     """Only the first member takes part, whose scrapes begin just as the rules are evaluated."""
-    scenarios = [failing_action, failing_rare_action, refusing_canary, absent_action, unmatched_calls]
-    for scenario in scenarios:
+    failures = [failing_action, failing_rare_action, unmatched_calls]
+    for scenario in [*failures, refusing_canary, absent_action]:
 
         def activity(second, scenario=scenario):
             return scenario(second, second >= STARTS[0])[:1]

@@ -68,7 +68,8 @@ describe("the web page's actions", () => {
     await assert.rejects(agent.request({ do: 'act', message: 'z:broken' }))
     await shows('#actions', /^z:broken.*100% fail.*y:slow.*\d{4} ms.*x:fast.*not advertised.*a:0/s)
     assert.equal((await page.$$('#actions tr')).length, 100)
-    await agent.serve(['zz:hung'], { delay: 600_000 })
+    await agent.serve(['zz:hung'], { delay: 600_000, prompt: 1 })
+    await agent.request({ do: 'act', message: 'zz:hung' })
     agent.request({ do: 'act', message: 'zz:hung', timeout_ms: 600_000 }).catch(() => {})
     await shows('#actions', /^z:broken.*zz:hung.*y:slow/s)
 

@@ -72,11 +72,12 @@ async function startAgent(t, options = {}) {
     if (!JSON.parse(line).ok) throw new Error(line)
   }
   /**
-   * Offers actions that answer after `delay` milliseconds. With `error`, the first `errors` calls fail.
+   * Offers actions that answer after `delay` milliseconds, except for the first `prompt` calls. With
+   * `error`, the first `errors` calls fail.
    * @param {string[]} patterns
-   * @param {{delay?: number, error?: object, errors?: number, fallback?: boolean}} how
+   * @param {{delay?: number, prompt?: number, error?: object, errors?: number, fallback?: boolean}} how
    */
-  const serve = async (patterns, { delay = 0, error, errors = Infinity, fallback } = {}) => {
+  const serve = async (patterns, { delay = 0, prompt = 0, error, errors = Infinity, fallback } = {}) => {
     const socket = connect(control)
     /** @param {object} fields */
     const send = (fields) => socket.write(`${JSON.stringify(fields)}\n`)
@@ -86,7 +87,7 @@ async function startAgent(t, options = {}) {
       // Once the actions are offered, an error only means that the test has killed the agent.
       createInterface(socket).on('error', reject).on('line', (line) => {
         const { event, call, id, error: refusal } = JSON.parse(line)
-        if (event === 'call') setTimeout(send, delay, { do: 'reply', call, error: errors-- > 0 ? error : undefined }).unref()
+        if (event === 'call') setTimeout(send, prompt-- > 0 ? 0 : delay, { do: 'reply', call, error: errors-- > 0 ? error : undefined }).unref()
         if (refusal) reject(new Error(line))
         if (unconfirmed.delete(id) && !unconfirmed.size) resolve(undefined)
       })

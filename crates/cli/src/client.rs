@@ -303,6 +303,11 @@ impl Client {
 
     /// The failure to report when the agent has closed the connection.
     pub fn gone(&self) -> Failure {
+        self.unanswered(format!("the agent at {} has stopped", self.path.display()))
+    }
+
+    /// Like [`Client::gone`], for a stream. An agent closes it without a word if it isn't read.
+    pub fn stream_ended(&self) -> Failure {
         let path = self.path.display();
         self.unanswered(format!(
             "the agent at {path} has stopped, or has dropped this client for reading too slowly"

@@ -101,7 +101,7 @@ impl Link {
             Ok(Some(line)) => return Some(line),
             Err(failure) if !client.has_ended() => failure,
             // An agent that is killed may leave half a line behind.
-            Ok(None) | Err(_) => client.gone(),
+            Ok(None) | Err(_) => client.stream_ended(),
         };
         self.retry_after(&failure);
         None

@@ -60,10 +60,13 @@ fn consequences(pattern: &Pattern, args: &ClientArgs) -> Result<Vec<String>, Fai
             format!("{calls} {}.", route::fate(Some(&choice), "go", "fail")),
             format!("  Providers: {}", route::providers(&choice)),
         ],
-        Some(choice) => vec![format!("{calls} {}.", route::fate(Some(&choice), "go", "fail"))],
+        Some(choice) => vec![format!(
+            "{calls} go to {} whenever that has a provider. This agent sees none at the moment.",
+            spelled_out(&choice.text("pattern").unwrap_or_default())
+        )],
         None => vec![format!(
             "{calls} match no action that this agent knows of, but another member's private \
-             action may still take them."
+             action may still take them, and so may any matching action that starts later."
         )],
     };
     let overlaps = overlapping(pattern, &client.request("services", &[])?);

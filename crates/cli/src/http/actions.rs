@@ -10,7 +10,7 @@ use grapevine_service::{Drained, Pattern, ProviderStats, Service, ServiceStats};
 use serde::Serialize;
 
 use crate::http::pattern_search::PatternSearch;
-use crate::http::traffic::{Failures, Sample, Traffic};
+use crate::http::traffic::{Failures, Sample, Samples, Traffic};
 
 /// The maximum number of patterns in a response.
 const PATTERNS: usize = 100;
@@ -72,6 +72,9 @@ struct Action {
     /// Whether any of its calls in the period has moved to a fallback, and it still has a provider
     /// in service.
     moving: bool,
+    /// Whether it has calls in progress, but none has ended for several seconds.
+    #[serde(skip)]
+    waiting: bool,
     /// The fallback that takes its calls while it is absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     stand_in: Option<Pattern>,
@@ -120,7 +123,7 @@ enum Rank {
     Failing(Reverse<u64>),
     Moving,
     Absent,
-    /// It has calls in progress, but none has ended in the period, so it may hang.
+    /// It may hang, which its latency only shows once a call has timed out.
     Waiting,
     /// By the logarithm of the latency, for the same reason.
     Called(Reverse<u32>),
@@ -129,11 +132,12 @@ enum Rank {
 }
 
 impl ActionList {
-    pub(super) fn new(service: &Service, since: &Sample, query: ActionQuery<'_>) -> ActionList {
+    pub(super) fn new(service: &Service, samples: &Samples, query: ActionQuery<'_>) -> ActionList {
+        let since = samples.oldest();
         let ActionQuery { search, state, expanded } = query;
         let stats = service.stats();
         let failures = since.failures_until(&stats);
-        let mut actions = Actions::read(service, stats, since, expanded);
+        let mut actions = Actions::read(service, stats, &since, &samples.recent(), expanded);
         let total = actions.len();
         let alarms = Alarms::of(&actions);
 
@@ -185,6 +189,7 @@ impl Actions {
         service: &Service,
         measured: ServiceStats,
         since: &Sample,
+        recent: &Sample,
         expanded: &str,
     ) -> Vec<Action> {
         let mut actions = Actions::default();
@@ -197,6 +202,9 @@ impl Actions {
             action.failing = action.traffic.error_percent() > 0;
             action.calls_in_progress = stats.calls_in_progress;
             action.requests_in_progress = stats.requests_in_progress;
+            let has_ended_any =
+                recent.until(&stats.pattern, Traffic::from(&stats)).latency_us().is_some();
+            action.waiting = action.is_busy() && !has_ended_any;
             action.last_provider = stats.last_provider;
             if stats.absent {
                 action.state = State::Absent;
@@ -217,12 +225,13 @@ impl Actions {
         actions.0.into_values().collect()
     }
 
-    /// Marks a pattern as absent if it has just gone, and the calls of a narrower absent pattern
+    /// Marks a pattern if it has no provider, and the calls of a narrower absent pattern
     /// fail. Those calls never count as its own, but its providers may have been their fallback.
     fn mark_lost_fallbacks(&mut self) {
         let failing = self.0.values().filter(|it| it.state == State::Absent && it.failing);
         let failing = Vec::from_iter(failing.map(|action| action.pattern.clone()));
-        for action in self.0.values_mut().filter(|action| action.state == State::Gone) {
+        let is_down = |it: &Action| matches!(it.state, State::Gone | State::Absent) && !it.failing;
+        for action in self.0.values_mut().filter(|it| is_down(it) && it.stand_in.is_none()) {
             action.needed_by = failing.iter().find(|it| it.is_within(&action.pattern)).cloned();
             if action.needed_by.is_some() {
                 action.state = State::Absent;
@@ -254,6 +263,7 @@ impl Actions {
                 action.moving |= action.traffic.moved > 0 && !is_drained;
             }
         }
+        let is_drained = drained.contains_key(&node.name());
         for pattern in &unadvertised {
             let action = self.entry(pattern);
             action.add_provider(Provider {
@@ -263,7 +273,7 @@ impl Actions {
                 local: true,
                 ejected: false,
             });
-            action.moving |= action.traffic.moved > 0;
+            action.moving |= action.traffic.moved > 0 && !is_drained;
         }
     }
 
@@ -274,6 +284,7 @@ impl Actions {
             state: State::Gone,
             failing: false,
             moving: false,
+            waiting: false,
             stand_in: None,
             needed_by: None,
             calls_in_progress: 0,
@@ -302,9 +313,11 @@ impl Action {
     }
 
     fn has_calls(&self) -> bool {
-        self.traffic.latency_us().is_some()
-            || self.calls_in_progress > 0
-            || self.requests_in_progress > 0
+        self.traffic.latency_us().is_some() || self.is_busy()
+    }
+
+    fn is_busy(&self) -> bool {
+        self.calls_in_progress > 0 || self.requests_in_progress > 0
     }
 
     fn rank(&self) -> Rank {
@@ -313,7 +326,7 @@ impl Action {
             _ if self.failing => Rank::Failing(Reverse(self.traffic.error_percent() / 10)),
             _ if self.moving => Rank::Moving,
             (State::Absent, _) if self.stand_in.is_none() => Rank::Absent,
-            (_, None) if self.has_calls() => Rank::Waiting,
+            _ if self.waiting => Rank::Waiting,
             (_, Some(latency)) => Rank::Called(Reverse(latency.max(1).ilog2())),
             (State::Retired, None) => Rank::Retired,
             (_, None) => Rank::Idle,

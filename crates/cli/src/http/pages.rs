@@ -284,7 +284,7 @@ impl Pages {
 
     fn actions(&self, query: ActionQuery<'_>) -> Response {
         let text = self.actions.get(&format!("{query:?}"), || {
-            let list = ActionList::new(&self.service, &self.samples.oldest(), query);
+            let list = ActionList::new(&self.service, &self.samples, query);
             printable_json(serde_json::to_string(&list).unwrap_or_default())
         });
         Response::new(JSON, text.to_string())

@@ -76,6 +76,12 @@ impl Samples {
         self.0.lock()[0].clone()
     }
 
+    /// Returns the sample that is 5 to 10 seconds old.
+    pub(super) fn recent(&self) -> Arc<Sample> {
+        let samples = self.0.lock();
+        samples[samples.len().saturating_sub(2)].clone()
+    }
+
     fn add(&self, sample: Sample) {
         let mut samples = self.0.lock();
         if samples.len() == SAMPLES {

@@ -105,7 +105,7 @@ function actionRow(action, hosts, scale) {
 
 /** @param {Action} action */
 function describe({ state, failing, moving, stand_in: standIn, needed_by: neededBy }) {
-  if (neededBy) return { status: 'failing', text: `down, so it can't stand in for ${neededBy}` };
+  if (neededBy) return { status: 'failing', text: `down, as is the narrower ${neededBy}` };
   if (failing) return { status: 'failing', text: state === 'served' ? 'calls fail' : `${state}, calls fail` };
   if (moving) return { status: 'moving', text: 'calls move to a fallback' };
   if (standIn !== undefined) return { status: 'covered', text: `goes to the fallback ${standIn || '{}'}` };

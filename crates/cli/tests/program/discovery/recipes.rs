@@ -136,6 +136,23 @@ fn nginx_gets_only_addresses_and_keeps_its_last_good_list() {
     }
 }
 
+/// Counting it twice would look like a split cluster.
+#[test]
+fn prometheus_gets_one_target_for_a_member_that_lingers_and_its_successor() {
+    if skip_without(&["jq", "-V"]) {
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let entry = |name| json!({"name": name, "peer": "10.0.0.7:9000", "value": "10.0.0.7:9100"});
+    let view = folder.path().join("view");
+    fs::write(&view, json!([entry("old"), entry("new")]).to_string()).unwrap();
+    let file = folder.path().join("targets");
+    let mut script = Command::new(format!("{RECIPES}/prometheus-targets"));
+    assert!(script.arg(&file).stdin(fs::File::open(view).unwrap()).status().unwrap().success());
+    let targets: Vec<Value> = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+    assert_eq!(targets.len(), 1);
+}
+
 #[test]
 #[ignore = "slow"]
 fn prometheus_discovers_and_scrapes_every_member() {

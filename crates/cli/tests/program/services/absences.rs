@@ -61,6 +61,20 @@ fn retire_says_what_may_take_the_calls_while_the_pattern_has_a_provider() {
 }
 
 #[test]
+fn retire_names_the_general_action_even_while_that_is_absent() {
+    let host = serving(&["{}=true"], &[]);
+    let mut worker = host.connect();
+    for pattern in ["cmd:purge", DRY] {
+        serve(&mut worker, pattern);
+    }
+    until("both are recorded", || host.run(&["shared", "list", ROUTES]).done().contains(DRY));
+    drop(worker);
+    until("both are absent", || services(&host)["absent"] == json!(["cmd:purge", DRY]));
+    let said = host.run(&["retire", DRY]).done();
+    assert!(said.contains("go to cmd:purge whenever that has a provider"), "{said}");
+}
+
+#[test]
 fn import_prints_a_command_that_works_for_an_unprintable_pattern() {
     let host = serving(&[PURGE], &[]);
     let record = json!({"pattern": "cmd:purge,x:\"a\u{2028}b\"", "hides": "cmd:purge"});
