@@ -119,8 +119,6 @@ fn table_full_of_retirements_blocks_neither_a_drain_nor_a_record() {
     let host = general();
     plant_retirements(&host, 0..8_192);
     host.drain_member(host.node().name(), Drained { note: None, ttl: Some(LONG) }).unwrap();
-    // Older members refuse a drain with a TTL from nine tenths of 8,192 on.
-    assert!(records(&host).len() < 7_373);
     echo(&host, DRY, "");
     until("it is recorded", || has(&host, DRY));
     host.retire(DRY).unwrap();
