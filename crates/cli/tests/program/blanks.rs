@@ -12,7 +12,7 @@ use crate::harness::{Agent, Ended, Process, program, until};
 fn check(file: &str, variables: &[(&str, &str)]) -> Ended {
     let folder = TempDir::new().unwrap();
     fs::write(folder.path().join("agent.toml"), file).unwrap();
-    let mut command = program(&["agent", "--check", "--config", "agent.toml"]);
+    let mut command = program(&["agent", "--check", "--log", "warn", "--config", "agent.toml"]);
     command.args(["--bind", "127.0.0.1:0"]).current_dir(&folder).envs(variables.iter().copied());
     Process::start(&mut command).end()
 }
