@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use grapevine_cluster::support::{ROUTES_PREFIX, acts};
 use grapevine_service::{ImportedRecords, Pattern, Record};
 
-use super::write::Writer;
+use super::write::{Writer, is_unconfirmed};
 use super::{PART_BYTES, note};
 use crate::client::{Client, Field, error_reply, field_of};
 use crate::failure::Failure;
@@ -35,9 +35,7 @@ pub fn import(
         return Ok(reply);
     }
     if let Some(error) = reply.object("error") {
-        let are_keys_written =
-            ["not_replicated", "not_saved"].iter().any(|it| error.get("code") == *it);
-        if !are_keys_written {
+        if !is_unconfirmed(&error) {
             return Ok(reply);
         }
         // Waiting for another confirmation would be in vain.

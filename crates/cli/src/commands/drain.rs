@@ -25,8 +25,8 @@ const POLL: Duration = Duration::from_millis(20);
 
 const RUNNING_CALLS: &str = "It may still be running calls. To see them, check RUNNING in `grapevine \
                              stats` on that member, or its metric \
-                             grapevine_service_pattern_requests_in_progress. Both leave out a handler that \
-                             has passed its call's deadline.";
+                             grapevine_service_pattern_requests_in_progress. Both leave out a \
+                             handler that has passed its call's deadline.";
 
 /// Takes a member out of service, and reports what still depends on it.
 pub fn drain(

@@ -23,10 +23,7 @@ pub fn run(pattern: &str, args: &ClientArgs) -> Result<(), Failure> {
     let fields = vec![("pattern", pattern.to_string().into())];
     let reply = write::run(&args.agent, ROUTE_TIMEOUT, |it| it.write("retire", fields));
     let error = reply.object("error");
-    // A retirement that isn't confirmed has still been made.
-    let is_retired = error.as_ref().is_none_or(|error| {
-        ["not_replicated", "not_saved"].iter().any(|code| error.get("code") == *code)
-    });
+    let is_retired = error.as_ref().is_none_or(write::is_unconfirmed);
     let mut lines = Vec::new();
     if is_retired {
         match consequences(&pattern, args) {

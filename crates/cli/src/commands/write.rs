@@ -106,6 +106,11 @@ impl Writer {
     }
 }
 
+/// Whether the write was made despite this error, which then only says that it isn't safe yet.
+pub fn is_unconfirmed(error: &Object) -> bool {
+    ["not_replicated", "not_saved"].iter().any(|code| error.get("code") == *code)
+}
+
 fn new_error(code: &'static str, text: &str) -> Object {
     error_reply(&ReplyError::new(code, text))
 }

@@ -300,12 +300,12 @@ impl Actions {
 impl Action {
     fn add_provider(&mut self, provider: Provider) {
         self.state = State::Served;
-        self.provider_count += 1;
         self.providers.push(provider);
     }
 
-    /// Sorts the providers by name, with the ejected ones first, and cuts the list off.
+    /// Counts the providers, sorts them by name, with the ejected ones first, and cuts the list off.
     fn list_providers(&mut self, expanded: &str) {
+        self.provider_count = self.providers.len();
         self.providers.sort_by(|one, other| {
             other.ejected.cmp(&one.ejected).then_with(|| one.name.cmp(&other.name))
         });
