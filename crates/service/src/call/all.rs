@@ -141,7 +141,7 @@ fn ask_everyone(request: &Arc<Request>) -> Result<Vec<Answer<String>>, ActError>
         }
     }
     let here = start_here(request, targets);
-    let recorded = candidates.known.iter().filter(|it| it.expected.by_cluster);
+    let recorded = candidates.known.iter().filter(|it| it.expected.binds_own_calls());
     let protected = recorded.map(|it| it.pattern.clone()).take(seneca::MAX_PATTERNS);
     let protected = (!constraints.is_for_observers).then(|| protected.collect());
     let mut elsewhere = Vec::new();

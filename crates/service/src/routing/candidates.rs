@@ -151,6 +151,13 @@ impl<A> Local<A> {
     }
 }
 
+impl Expected {
+    /// Whether the pattern keeps its place for the calls that this member makes, of whatever kind.
+    pub(crate) fn binds_own_calls(self) -> bool {
+        self.by_cluster || self.by_member
+    }
+}
+
 impl<O> Match<O> {
     pub(crate) fn offers(&self) -> &[O] {
         self.offers.as_deref().map_or(&[], Vec::as_slice)

@@ -62,10 +62,8 @@ pub(super) fn behind_protection<A, O: Offered>(
         Destination::Incoming { chosen: Some(_) } => {
             it.expected.is_unrecorded && !candidates.has_provider(&it.pattern)
         }
-        Destination::Incoming { chosen: None } | Destination::Provider { peer: Some(_), .. } => {
-            it.expected.by_cluster
-        }
-        _ => it.expected.by_cluster || it.expected.by_member,
+        Destination::Incoming { chosen: None } => it.expected.by_cluster,
+        _ => it.expected.binds_own_calls(),
     };
     let protected = candidates.known.iter().filter(is_protected).map(|it| &it.pattern);
     let scope = Scope::new(message, protected.clone().chain([&best.pattern]));
@@ -93,11 +91,13 @@ fn in_cluster<A: Clone, O: Offered>(
         && known.iter().any(|it| is_public(it) && !passed.contains(&it.pattern));
     // An expected pattern isn't absent if this member has it.
     let is_here = |it: &Match<O>| local.iter().any(|own| own.pattern == it.pattern);
-    let is_absent = |it: &Match<O>| !is_here(it) && (is_public(it) || !needs_offer);
-    let remote = known.iter().filter(|it| it.offers.is_some() || is_absent(it));
+    let remote = known.iter().filter(|it| it.offers.is_some() || !is_here(it));
+    // It keeps its place for a shard too, which then has no other provider to agree on.
+    let is_only_expected =
+        |own: &Local<A>| known.iter().any(|it| it.pattern == own.pattern && it.offers.is_none());
     let named = local.iter().filter_map(|own| match own.name_for(message) {
         Some(name) => Some((name, own)),
-        None if needs_offer => None,
+        None if needs_offer && !is_only_expected(own) => None,
         None => Some((&own.pattern, own)),
     });
     let names = named.clone().map(|(name, _)| name);

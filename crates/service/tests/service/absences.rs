@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use grapevine_cluster::transport::MemoryNetwork;
-use grapevine_service::{Call, Inbox, Pattern, PrivateActions, Service};
+use grapevine_service::{ActError, Call, Inbox, Pattern, PrivateActions, Service};
 use serde_json::{Value, json};
 
 use crate::common::ms;
@@ -226,6 +226,10 @@ fn private_pattern_is_absent_only_for_its_member_and_outlasts_a_restart() {
     until("it is recorded", || records(&general) == [format!("{DRY} on web")]);
     drop(worker);
     assert_eq!(outcome(host.call(DRY)), ABSENT);
+    assert_eq!(outcome(host.call(DRY).shard("key")), ABSENT);
+    assert_eq!(outcome(host.call(DRY).to(general.node().addr())), ABSENT);
+    let answers = host.call(DRY).act_all::<Value>().unwrap();
+    assert!(answers.len() == 1 && answers[0].result.as_ref().is_err_and(ActError::is_not_run));
     assert_eq!(outcome(general.call(DRY)), "general");
     host.leave(LONG).unwrap();
 
