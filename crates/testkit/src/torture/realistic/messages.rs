@@ -69,8 +69,11 @@ impl Cluster {
         let length = secs(self.rng.u64(120..180));
         let start = self.now();
         let mut restarts_at = Some(start + length.mul_f64(self.rng.f64()));
+        let mut due = 0.0;
         while self.now() < start + length {
-            for _ in 0..(per_second * TICK.as_secs_f64()) as usize {
+            due += per_second * TICK.as_secs_f64();
+            while due >= 1.0 {
+                due -= 1.0;
                 let bytes = if self.rng.u16(..1_000) == 0 { 3_000 } else { self.rng.usize(..40) };
                 self.publish_bytes(users[1], bytes);
             }
