@@ -33,8 +33,6 @@ const RESTART_DELAY_MS = 100
 const TICK_MS = 1000
 // The agent's refusal to admit other hosts, whose advice doesn't mention `presharedKey`.
 const NEEDS_KEY = /without an encryption key/
-// How an agent answers if it can only read keys from a file.
-const NEEDS_KEY_FILE = /unexpected argument '--key-from-stdin'/
 // How to pass each setting that a variable may ask for.
 const OPTION_NAMES = {
   seed: 'seeds',
@@ -174,7 +172,6 @@ class GossiperAgent {
       this.#setIdentity(await agent.identity())
     } catch (error) {
       await agent.close()
-      if (NEEDS_KEY_FILE.test(error.message)) throw agentIsTooOld()
       throw NEEDS_KEY.test(error.message) ? keyIsMissing(settings.bind) : error
     }
     this.#attach(agent)
@@ -328,11 +325,6 @@ function keyIsMissing(address) {
       'cluster; run `npx grapevine keygen` and give its output to every member as `presharedKey`, ' +
       'or if you trust everyone on the network, pass `settings: { allow_plaintext: true }`',
   )
-}
-
-function agentIsTooOld() {
-  const text = 'the Grapevine agent is too old for `presharedKey`; upgrade the agent'
-  return refused('no_agent', text, { cause: 'too_old' })
 }
 
 /** Derives the encryption key, in the form that `grapevine keygen` prints. */

@@ -323,16 +323,6 @@ test('a pre-shared key is in no file, and reaches a restarted agent too', async 
   assert.deepEqual(readdirSync(temporary), [])
 })
 
-test('a pre-shared key fails with an agent that only reads key files', async (t) => {
-  const program = join(folder(), 'agent')
-  const script = `#!/bin/sh
-    echo "error: unexpected argument '--key-from-stdin' found" >&2
-    exit 2`
-  writeFileSync(program, script, { mode: 0o755 })
-  const refusal = { code: 'no_agent', message: /upgrade the agent/ }
-  await assert.rejects(start(create(t, { presharedKey: 'secret', program })), refusal)
-})
-
 const addresses = Object.values(networkInterfaces()).flat()
 test(
   'IPv6 peers are named with brackets',
