@@ -67,11 +67,11 @@ pub(super) fn behind_protection<A, O: Offered>(
     };
     let protected = candidates.known.iter().filter(is_protected).map(|it| &it.pattern);
     let scope = Scope::new(message, protected.clone().chain([&best.pattern]));
-    // A pin stands for the action behind it.
-    let is_its_pin = |it: &Pattern| best.own.as_ref().is_some_and(|own| own.names.contains(it));
+    // An action ranks as the pin in front of it.
+    let name = best.own.as_ref().and_then(|own| own.name_for(message)).unwrap_or(&best.pattern);
     let hiding = protected
-        .filter(|it| precedence(it, &best.pattern).is_lt() && scope.includes(it))
-        .find(|it| !constraints.skips_here(it) && !is_its_pin(it));
+        .filter(|it| precedence(it, name).is_lt() && scope.includes(it))
+        .find(|it| !constraints.skips_here(it));
     if let Some(pattern) = hiding {
         routes.insert(0, Route::absent(pattern.clone()));
     }
