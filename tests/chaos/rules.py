@@ -164,9 +164,8 @@ class Audit:
 
     def may_call(self, worker, pattern):
         is_local = WORKERS[worker].member == WORKERS[self.call.caller].member
-        # All members have to agree on a shard's provider, so it must be one that all can call.
-        sees_private = is_local and self.call.option != "shard"
-        return pattern in patterns(worker) and (sees_private or pattern != routes.PRIVATE)
+        # The private pattern is recorded, so it takes its member's shards too.
+        return pattern in patterns(worker) and (is_local or pattern != routes.PRIVATE)
 
     def answer_arrives(self):
         """What a handler returns or throws in time reaches the caller, even during a shutdown."""
