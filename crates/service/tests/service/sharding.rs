@@ -78,17 +78,9 @@ fn pins_do_not_change_the_provider_of_a_key() {
     let providers = ["0", "1", "2"].map(start);
     for service in providers.iter().chain([&caller]) {
         assert!(service.wait_for("a:1,cmd:x", crate::harness::LONG).is_ok());
-    }
-    finds_offers(&caller, "a:1,cmd:*", 3);
-    for provider in &providers {
-        let others = || {
-            provider
-                .services()
-                .iter()
-                .filter(|info| info.peer != Some(provider.node().addr()))
-                .count()
-        };
-        crate::harness::until("it finds the others", || others() == 2);
+        // A provider that is joining leaves its shards to the others.
+        service.wait_joined(crate::harness::LONG).unwrap();
+        finds_offers(service, "a:1,cmd:*", 3);
     }
     let message = json!({"a": 1, "cmd": "x"});
     for key in 0..50 {
