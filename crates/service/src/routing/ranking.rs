@@ -67,11 +67,14 @@ pub(super) fn behind_protection<A, O: Offered>(
     };
     let protected = candidates.known.iter().filter(is_protected).map(|it| &it.pattern);
     let scope = Scope::new(message, protected.clone().chain([&best.pattern]));
-    // An action ranks as the pin in front of it.
-    let name = best.own.as_ref().and_then(|own| own.name_for(message)).unwrap_or(&best.pattern);
+    // A pin stands for the action behind it, but only against its own pattern and wider ones.
+    let is_met_by_pin = |record: &Pattern| {
+        let mut pins = best.own.iter().flat_map(|own| &own.names);
+        pins.any(|it| it.accepts(message) && it.is_within(record) && precedence(it, record).is_le())
+    };
     let hiding = protected
-        .filter(|it| precedence(it, name).is_lt() && scope.includes(it))
-        .find(|it| !constraints.skips_here(it));
+        .filter(|it| precedence(it, &best.pattern).is_lt() && scope.includes(it))
+        .find(|it| !constraints.skips_here(it) && !is_met_by_pin(it));
     if let Some(pattern) = hiding {
         routes.insert(0, Route::absent(pattern.clone()));
     }
@@ -103,6 +106,8 @@ fn in_cluster<A: Clone, O: Offered>(
     let names = named.clone().map(|(name, _)| name);
     let scope = Scope::new(message, names.chain(remote.clone().map(|it| &it.pattern)));
     let named = named
+        // The data can't lift an action by selecting an unrelated pin.
+        .map(|(name, own)| (if scope.includes(name) { name } else { &own.pattern }, own))
         .filter(|(name, _)| constraints.may_answer(name))
         .filter(|(_, own)| scope.includes(&own.pattern) && !constraints.skips_here(&own.pattern));
     let mut remote = remote
