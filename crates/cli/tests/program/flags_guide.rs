@@ -140,7 +140,7 @@ fn scripts<const N: usize>(heading: &str) -> [&'static str; N] {
 }
 
 /// Starts a script in the agent's directory.
-fn start(agent: &Agent, script: &str) -> Process {
+pub fn start(agent: &Agent, script: &str) -> Process {
     let folder = Path::new(PROGRAM).parent().unwrap().display();
     let path = format!("{folder}:{}", std::env::var("PATH").unwrap());
     let mut command = program_within(&["sh", "-c", script], &[]);

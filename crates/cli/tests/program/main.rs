@@ -4,6 +4,7 @@
 #[macro_use]
 extern crate grapevine_watchdog;
 
+mod backup_guide;
 mod backups;
 mod bad_lines;
 mod bad_starts;
