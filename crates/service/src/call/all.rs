@@ -141,7 +141,12 @@ fn ask_everyone(request: &Arc<Request>) -> Result<Vec<Answer<String>>, ActError>
         }
     }
     let here = start_here(request, targets);
-    let recorded = candidates.known.iter().filter(|it| it.expected.binds_own_calls());
+    // A provider doesn't know that a private hook has had its turn, so it must not get that record.
+    // The cluster's records are always sent, because a joining provider lacks them.
+    let recorded = candidates.known.iter().filter(|it| {
+        let has_own_record = it.expected.by_member && !constraints.skips_here(&it.pattern);
+        it.expected.by_cluster || has_own_record
+    });
     let protected = recorded.map(|it| it.pattern.clone()).take(seneca::MAX_PATTERNS);
     let protected = (!constraints.is_for_observers).then(|| protected.collect());
     let mut elsewhere = Vec::new();

@@ -108,7 +108,7 @@ fn call_stops_looking_for_a_replica_that_has_joined_before_it_runs_out_of_time()
     assert!(asked.count() < replicas.len());
 }
 
-fn fill_shared_keys(seed: &Service) {
+pub fn fill_shared_keys(seed: &Service) {
     for key in 0..3 {
         seed.node().shared().set(&key.to_string(), "x".repeat(50_000)).unwrap();
     }
@@ -116,7 +116,12 @@ fn fill_shared_keys(seed: &Service) {
 
 /// Starts a service that can't finish its join, because it has no room for the shared keys.
 fn keep_joining(seed: &Service, settings: ServiceBuilder) -> Service {
+    settings.gossip(calm().limits(too_small()).seed(seed.node().addr())).start().unwrap()
+}
+
+/// Limits that the keys of [`fill_shared_keys`] exceed.
+pub fn too_small() -> Limits {
     let mut limits = Limits::default();
     limits.total_bytes = 120_000;
-    settings.gossip(calm().limits(limits).seed(seed.node().addr())).start().unwrap()
+    limits
 }

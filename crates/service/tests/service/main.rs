@@ -48,6 +48,7 @@ mod nested_failures;
 mod numbers;
 mod outliers;
 mod pattern_texts;
+mod priors_to_all;
 mod releases;
 mod repeats;
 mod reserved;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use grapevine_service::{ActError, Failure, Inbox, Service};
+use grapevine_service::{ActError, Call, Failure, Inbox, Service};
 use serde_json::{Value, json};
 
 use crate::absences::{DRY, PURGE, becomes_absent, general_and_specific};
@@ -190,7 +190,12 @@ fn answers_that_are_too_long_together_fail_one_by_one() {
 
 /// Returns who has run a dry run that was sent to all, and which errors the others have given.
 fn dry_run_outcomes(caller: &Service) -> Vec<String> {
-    let answers = caller.call(DRY).act_all::<Value>().unwrap();
+    outcomes(caller.call(DRY))
+}
+
+/// Sends a call to all, and returns who has run it, and which pattern each of the others lacks.
+pub fn outcomes(call: Call<'_>) -> Vec<String> {
+    let answers = call.act_all::<Value>().unwrap();
     let mut outcomes = Vec::from_iter(answers.into_iter().map(|answer| match answer.result {
         Ok(result) => by(&result).to_owned(),
         Err(error) => {
