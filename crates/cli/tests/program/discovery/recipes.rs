@@ -143,14 +143,21 @@ fn prometheus_gets_one_target_for_a_member_that_lingers_and_its_successor() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    let entry = |name| json!({"name": name, "peer": "10.0.0.7:9000", "value": "10.0.0.7:9100"});
+    let entries = json!([
+        {"name": "a-old", "peer": "10.0.0.7:9000", "value": "10.0.0.7:9100"},
+        {"name": "a-new", "peer": "10.0.0.7:9000", "value": "10.0.0.7:9100"},
+        {"name": "b", "peer": "10.0.0.7:9001", "value": "10.0.0.7:9101"},
+        {"name": "c-old", "peer": "10.0.0.8:9000", "value": "web-1:9100"},
+        {"name": "c-new", "peer": "10.0.0.9:9000", "value": "web-1:9100"},
+    ]);
     let view = folder.path().join("view");
-    fs::write(&view, json!([entry("old"), entry("new")]).to_string()).unwrap();
+    fs::write(&view, entries.to_string()).unwrap();
     let file = folder.path().join("targets");
     let mut script = Command::new(format!("{RECIPES}/prometheus-targets"));
     assert!(script.arg(&file).stdin(fs::File::open(view).unwrap()).status().unwrap().success());
     let targets: Vec<Value> = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
-    assert_eq!(targets.len(), 1);
+    let addresses = Value::from_iter(targets.iter().map(|target| target["targets"].clone()));
+    assert_eq!(addresses, json!([["10.0.0.7:9100"], ["10.0.0.7:9101"], ["web-1:9100"]]));
 }
 
 #[test]
