@@ -2,6 +2,7 @@
 
 import collections
 import json
+import re
 
 import routes
 from plan import DRAIN_SECONDS, POOLS, WORKERS, patterns, workers_of
@@ -127,8 +128,9 @@ class Audit:
                 self.fail("result-is-true", self.provider(), "no run has produced this result")
             elif result.get("pattern") not in (run.data["pattern"] for run in self.runs):
                 self.fail("result-is-true", self.provider(), "the result names another action")
+        counted, answers = without_silent_members(workers, answers)
         denials = sum(1 for answer in answers if answer.get("error", {}).get("not_run"))
-        if "answers" in self.outcome and self.is_steady() and len(workers) > len(answers) - denials:
+        if "answers" in self.outcome and self.is_steady() and len(counted) > len(answers) - denials:
             self.fail("not-run-is-true", self.call.caller, "more handlers ran than it reports")
 
     def data_is_only_data(self):
@@ -237,9 +239,10 @@ class Audit:
         for name in set(self.pool) - started - killed:
             if not self.hit([name], "kill", "stop", "term"):
                 self.fail("reaches-all", name, "a steady handler was left out")
+        counted, answers = without_silent_members(self.pool, answers)
         reported = len(answers) or sent(self.outcome)
-        if self.is_steady() and reported != len(self.pool):
-            problem = f"it reports {reported} of {len(self.pool)} handlers"
+        if self.is_steady() and reported != len(counted):
+            problem = f"it reports {reported} of {len(counted)} handlers"
             self.fail("reaches-all", self.call.caller, problem)
 
     def count(self):
@@ -298,6 +301,27 @@ def sent(outcome):
     """Returns the number of handlers that have accepted a message, according to its sender."""
     details = outcome.get("error", {}).get("details") or {}
     return outcome.get("sent") or details.get("sent", 0)
+
+
+def without_silent_members(workers: list[str], answers: list[dict]) -> tuple[list[str], list[dict]]:
+    """Leaves out the members that haven't answered a call to all, because one error may stand for
+    all of their workers. A member that says of any worker that it didn't run is still counted."""
+    silent = set()
+    denying = set()
+    for answer in answers:
+        error = answer.get("error", {})
+        if error.get("not_run"):
+            denying.add(member_of(answer))
+        elif error.get("code") in NO_ANSWER:
+            silent.add(member_of(answer))
+    silent -= denying
+    counted = [name for name in workers if WORKERS[name].member not in silent]
+    return counted, [answer for answer in answers if member_of(answer) not in silent]
+
+
+def member_of(answer: dict) -> str:
+    """Returns the unit that an answer comes from. Its member's name also counts its starts."""
+    return re.sub(r"-\d+$", "", answer.get("name", ""))
 
 
 def is_due(account, now):

@@ -138,7 +138,7 @@ async function startNode(settings) {
     if (verb === 'tell-all') return { sent: await node.tellAll(message, DATA, options) }
     if (verb === 'act-all') {
       const answers = await node.actAll(message, DATA, options)
-      const plain = ({ error, result }) => (error ? { error: describe(error) } : { result })
+      const plain = ({ name, error, result }) => (error ? { name, error: describe(error) } : { name, result })
       return { answers: answers.map(plain) }
     }
     if (['idempotent', 'detached', 'prior'].includes(option)) options[option] = true

@@ -117,7 +117,8 @@ def describe(error):
 
 
 def plain(answer):
-    return {"error": describe(answer.error)} if answer.error else {"result": answer.result}
+    outcome = {"error": describe(answer.error)} if answer.error else {"result": answer.result}
+    return {"name": answer.name, **outcome}
 
 
 class Plan:
