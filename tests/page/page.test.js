@@ -120,6 +120,23 @@ describe('the web page', () => {
     assert.ok(await isOnTop('#member .problem'))
   })
 
+  test('keeps the close button of a scrolled dialog clear of that warning', async (t) => {
+    const agent = await startAgent(t, { set: Array.from({ length: 30 }, (_, n) => `k${n}=${n}`) })
+    const { page, shows, click, picture } = await open(t, agent)
+    await page.setViewport({ width: 375, height: 700 })
+    await click('#members button')
+    await shows('#member-keys', /k29/)
+    await agent.kill()
+    await shows('#member .problem', /No response/)
+    await page.$eval('#member', (dialog) => dialog.scrollTo(0, 10000))
+    await picture('phone-old-dialog')
+    const isOnTop = await page.$eval('#member form button', (button) => {
+      const { x, y, width, height } = button.getBoundingClientRect()
+      return button.ownerDocument.elementFromPoint(x + width / 2, y + height / 2) === button
+    })
+    assert.ok(isOnTop)
+  })
+
   test('tells a crash from a join, and warns of duplicates and suspects', async (t) => {
     // The members stay suspected, because an isolated node waits this many intervals.
     const patient = { 'detector-isolation': '1000' }

@@ -36,7 +36,7 @@ describe("the web page's summary", () => {
     await agent.serve(['z:broken'], { error: { message: 'no' } })
     await agent.serve(['m:slow'], { delay: 600_000 })
     const { shows, onPhone } = await open(t, agent)
-    await shows('#health.good', /alone/)
+    await shows('#health.good', /alone: no other live members/)
     for (const message of ['a:flaky', 'z:broken']) await assert.rejects(agent.request({ do: 'act', message }))
     for (let n = 0; n < 15; n++) await agent.request({ do: 'act', message: 'a:flaky' })
     agent.request({ do: 'act', message: 'm:slow', timeout_ms: 600_000 }).catch(() => {})

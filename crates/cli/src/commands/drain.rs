@@ -154,8 +154,8 @@ impl Remains {
                 &self.sole_patterns,
             ),
             (
-                "It is the only fallback for these patterns, so it still gets the calls of absent \
-                 patterns that hide them:",
+                "It is the only fallback for these patterns, so it may still get the calls of \
+                 absent patterns that hide them:",
                 &self.sole_fallbacks,
             ),
             (

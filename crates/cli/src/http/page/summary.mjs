@@ -12,7 +12,7 @@ import { count, label } from './members.mjs';
 
 /** @type {Record<string, string>} */
 const HEALTH = {
-  joined: 'joined', alone: 'alone: no other known members', joining: 'joining: waiting for the cluster state',
+  joined: 'joined', alone: 'alone: no other live members', joining: 'joining: waiting for the cluster state',
   isolated: 'isolated: cannot reach any other member', leaving: 'leaving',
   duplicate: "duplicate: another member had this node's name first",
 };

@@ -153,6 +153,8 @@ fn drain_names_a_pattern_that_only_its_member_offers_as_a_fallback() {
     second.run(&["drain", "first", "--ttl", "0s"]).misused();
     let said = second.run(&["drain", "first"]).done();
     assert!(said.contains("hide them:\n  cmd:both\n") && !said.contains("can take"), "{said}");
+    // A more general fallback could take those calls.
+    assert!(said.contains("may still get the calls"), "{said}");
 }
 
 #[test]
