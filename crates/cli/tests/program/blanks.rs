@@ -30,6 +30,27 @@ fn blank_values_in_a_file_are_refused() {
 }
 
 #[test]
+fn empty_addresses_in_a_file_count_as_not_set() {
+    let start = |file: &str| {
+        let folder = TempDir::new().unwrap();
+        fs::write(folder.path().join("agent.toml"), file).unwrap();
+        let agent = Agent::start_after(&[], |command| {
+            // The tests' default options would override the file.
+            *command = program(&["agent", "--json", "--config=agent.toml", "--control=control"]);
+            command.current_dir(&folder);
+        });
+        agent.ready.clone()
+    };
+    let started = start("bind = '127.0.0.1:0'\nhttp = ''\nlisten = ''\nlisten_plain = ''");
+    for name in ["http", "listen", "listen_plain"] {
+        assert_eq!(started.get(name), None, "{started}");
+    }
+    // Without `bind`, gossip follows `listen`.
+    let started = start("bind = ''\nlisten = '127.0.0.1:0'");
+    assert!(started["peer"].as_str().unwrap().starts_with("127.0.0.1:"), "{started}");
+}
+
+#[test]
 fn blank_variable_leaves_the_value_in_the_file() {
     for blank in ["", "\r", " "] {
         for name in ["data_dir", "cluster", "control", "fanout"] {
